@@ -148,20 +148,16 @@ pub enum Canary {
     ChangeSpansFrames,
     /// A snapshot holds a part of a change that is not durable yet.
     SnapshotOvertakesChange,
-    /// A log's value does not wait for the earlier appends.
-    ValueOvertakesAppends,
     /// A change follows one that has failed, although its caller could not know that.
     FailureCancelsNothing,
-    /// A truncation leaves the removed bytes in the file, where they return if the writes over them are lost.
-    TruncatedBytesStayInFile,
-    /// A checkpoint does not wait for the pack.
-    CheckpointOvertakesPack,
-    /// A pack is emptied while the older snapshot still refers to it.
-    PackIsFreedEarly,
+    /// The library serves any valid batch that it finds, also one from an earlier use of its file.
+    StaleBatchIsServed,
+    /// The library replays a frame although a crash has torn one of its batches.
+    TornBatchIsReplayed,
+    /// The library does not use its reserve files, so a full disk refuses trims.
+    FullDiskHasNoReserve,
     /// A read of one record does not check its batch's piece table against the index.
     PieceTableIsTrusted,
-    /// A trimmed segment's file that was kept for reuse, and not taken, is never removed.
-    SpareKeepsSpace,
     /// Pages of the cache are served although the kernel has reclaimed them.
     CacheIsTrusted,
     /// A start believes the host's clock, however far it is from the last run's time.

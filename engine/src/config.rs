@@ -139,15 +139,6 @@ impl StoreConfig {
         }
     }
 
-    /// The bytes of each journal file that a new journal allocates. That of a library grows as it is used.
-    pub(crate) fn first_journal_file_bytes(&self, grain: usize) -> u64 {
-        if self.owner == Owner::Library && self.generation == 1 {
-            self.journal_file_bytes.min(128 * grain as u64)
-        } else {
-            self.journal_file_bytes
-        }
-    }
-
     /// Largest batch that goes through the journal.
     #[must_use]
     pub fn max_batch_bytes(&self, grain: usize) -> usize {

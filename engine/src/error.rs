@@ -160,9 +160,6 @@ pub enum CommandError {
     /// The segment could not be read to find the truncation position. Nothing was changed.
     #[error("the truncation point could not be read: {0}")]
     Unreadable(ReadError),
-    /// The journal has become too small for the records that a truncation keeps of their batch. Nothing was changed.
-    #[error("the records that stay of the batch have {size} bytes, and the journal takes {max} at once")]
-    TooLarge { size: usize, max: usize },
     /// Retriable: another truncation or deletion of the partition is in progress.
     #[error("another truncation of the partition is in progress; retry")]
     Busy,

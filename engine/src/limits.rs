@@ -5,25 +5,29 @@ use crate::types::Owner;
 /// On-disk format: version of every file's layout. Raised on an incompatible change.
 pub const FORMAT_VERSION: u32 = 3;
 
-/// On-disk format: the version of a library's `journal-set` and snapshots.
-pub(crate) const LIBRARY_FORMAT_VERSION: u32 = 4;
+/// On-disk format: the version of the `journal-set` and snapshots of the library in release 0.7.0.
+const OLD_LIBRARY_FORMAT_VERSION: u32 = 4;
+
+/// On-disk format: the version of a library's `journal-set`.
+const LIBRARY_FORMAT_VERSION: u32 = 6;
 
 /// On-disk format: the version of a journal file that may hold the records of runs.
 pub(crate) const RUNS_FORMAT_VERSION: u32 = 5;
 
-/// On-disk format: a library's log needs no files of its own up to this size.
+/// On-disk format: in the library of release 0.7.0, a log had no files of its own up to this size.
 pub(crate) const SMALL_LOG_BYTES: u64 = 32 << 10;
 
 pub(crate) fn format_version(owner: Owner) -> u32 {
     match owner {
         Owner::Broker => FORMAT_VERSION,
+        Owner::OldLibrary => OLD_LIBRARY_FORMAT_VERSION,
         Owner::Library => LIBRARY_FORMAT_VERSION,
     }
 }
 
 /// Whose files have this version, if it is known.
 pub(crate) fn owner_of_version(version: u32) -> Option<Owner> {
-    [Owner::Broker, Owner::Library]
+    [Owner::Broker, Owner::OldLibrary, Owner::Library]
         .into_iter()
         .find(|owner| format_version(*owner) == version)
 }

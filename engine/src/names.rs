@@ -10,14 +10,14 @@ use crate::types::{Offset, PartitionId};
 pub const JOURNAL: &str = "journal";
 /// Directory of the partitions: `logs/<topic id>-<partition>/`.
 pub const LOGS: &str = "logs";
-/// An empty directory that tells that a library has had a journal, since its small logs leave no trace in [`LOGS`].
+/// An empty directory that tells that the library of release 0.7.0 has had a journal, since its small logs leave no trace in [`LOGS`].
 pub(crate) const HAS_JOURNAL: &str = "has-journal";
 /// The suffix of files and directories that await deletion.
 pub const DELETE_SUFFIX: &str = "-delete";
 /// The snapshot files of a shard, written in rotation. A crash while one is written leaves the two previous ones
 /// intact, so recovery tolerates corruption of either.
 pub const SNAPSHOT_FILES: [&str; 3] = ["checkpoint-a", "checkpoint-b", "checkpoint-c"];
-/// The files that a library's small logs share. Generations use them in turn.
+/// The files that the small logs of release 0.7.0's library shared. Generations used them in turn.
 pub(crate) const PACK_FILES: [&str; 2] = ["pack-a", "pack-b"];
 /// Extension of a segment file that a repair is still writing.
 pub(crate) const REFILL: &str = "refill";

@@ -302,11 +302,14 @@ pub(crate) fn staggered(threshold: u64, spread: u64, number: u32) -> u64 {
     threshold - ((u128::from(spread) * u128::from(fraction)) >> u32::BITS) as u64
 }
 
-/// What uses a store. A library's store has journal records and files that a broker's never has.
+/// Whose directory it is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Owner {
     #[default]
     Broker,
+    /// The library of release 0.7.0, whose store has records and files that a broker's never has. It is only read.
+    OldLibrary,
+    /// A library. It has no store.
     Library,
 }
 

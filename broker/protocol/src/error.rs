@@ -244,7 +244,6 @@ impl From<&CommandError> for WireError {
             CommandError::OutOfRange { .. } => WireError::OffsetOutOfRange,
             CommandError::NoSpace => WireError::DiskFull,
             CommandError::Unreadable(read) => read.into(),
-            CommandError::TooLarge { .. } => WireError::MessageTooLarge,
             CommandError::Busy => WireError::Overloaded,
             CommandError::NoCopy => WireError::InvalidRecord,
             CommandError::Disk(disk) => (*disk).into(),

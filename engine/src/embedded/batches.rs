@@ -1,13 +1,10 @@
 //! Batches to append, and the results of reads. Both are encoded and decoded on the caller's thread.
 
-use std::ops::Range;
-use std::sync::OnceLock;
-
 use super::EngineError;
+use super::storage::Records;
 use crate::formats::batch::pieces::{self, Encoded};
 use crate::formats::batch::{self, NewRecord, Record};
-use crate::partition::requests::ReadBytes;
-use crate::types::Offset;
+use crate::types::{LeaderEpoch, Offset};
 
 /// Records that are appended together: after a crash the log has all of them or none. Clones share the bytes.
 #[derive(Debug, Clone)]
@@ -52,55 +49,54 @@ impl Batch {
 /// The result of a read; its checksums are verified.
 #[derive(Debug)]
 pub struct Fetched {
-    offsets: Range<Offset>,
-    read: ReadBytes,
-    joined: OnceLock<Vec<u8>>,
+    from: Offset,
+    parts: Records,
 }
 
 impl Fetched {
-    pub(super) fn new(offsets: Range<Offset>, read: ReadBytes) -> Fetched {
-        Fetched {
-            offsets,
-            read,
-            joined: OnceLock::new(),
-        }
+    pub(super) fn new(from: Offset, parts: Records) -> Fetched {
+        Fetched { from, parts }
     }
 
     /// Where the next read continues.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
-        self.read.next.min(self.offsets.end).max(self.offsets.start)
+        self.parts.last().map_or(self.from, |(_, offsets)| offsets.end)
     }
 
     /// Whether the read was at the end of the log or of its range.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.read.batches.is_empty() || self.offsets.is_empty()
+        self.parts.is_empty()
     }
 
     /// The records at the requested offsets.
     pub fn records(&self) -> impl Iterator<Item = Result<Record<'_>, EngineError>> {
-        batch::batches(self.bytes())
-            .flat_map(|found| {
-                let mut records = found.and_then(|(_, bytes)| batch::records(bytes));
-                let error = records
-                    .as_mut()
-                    .map(|it| it.skip_below(self.offsets.start))
-                    .err()
-                    .cloned();
-                records.into_iter().flatten().chain(error.map(Err))
-            })
-            .skip_while(|record| record.as_ref().is_ok_and(|it| it.offset < self.offsets.start))
-            .take_while(|record| !record.as_ref().is_ok_and(|it| it.offset >= self.offsets.end))
-            .map(|record| Ok(record?))
+        self.records_with_epochs().map(|it| it.map(|(_, record)| record))
     }
 
-    fn bytes(&self) -> &[u8] {
-        match &self.read.batches[..] {
-            [whole] => whole,
-            pieces => self
-                .joined
-                .get_or_init(|| pieces.iter().map(|piece| &piece[..]).collect::<Vec<_>>().concat()),
-        }
+    /// The same, each with the epoch in which it was appended.
+    pub fn records_with_epochs(
+        &self,
+    ) -> impl Iterator<Item = Result<(LeaderEpoch, Record<'_>), EngineError>> {
+        let batches = (self.parts.iter())
+            .flat_map(|(bytes, offsets)| batch::batches(bytes).map(move |it| (it, offsets)));
+        batches.flat_map(|(found, offsets)| {
+            let epoch = found
+                .as_ref()
+                .ok()
+                .and_then(|(it, _)| it.leader_epoch)
+                .unwrap_or_default();
+            let mut records = found.and_then(|(_, bytes)| batch::records(bytes));
+            let error = records
+                .as_mut()
+                .map(|it| it.skip_below(offsets.start))
+                .err()
+                .cloned();
+            (records.into_iter().flatten().chain(error.map(Err)))
+                .skip_while(|record| record.as_ref().is_ok_and(|it| it.offset < offsets.start))
+                .take_while(|record| !record.as_ref().is_ok_and(|it| it.offset >= offsets.end))
+                .map(move |record| Ok((epoch, record?)))
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use thiserror::Error;
 
@@ -45,14 +46,15 @@ pub enum EngineError {
     Command(CommandError),
     /// Nothing was changed, because an earlier change of the log had failed for this reason.
     #[error("cancelled, because an earlier change of the log failed: {0}")]
-    Cancelled(String),
-    #[error("a write can have at most {0} appends and values; split it")]
+    Cancelled(Arc<EngineError>),
+    #[error("a write can have at most {0} operations; split it")]
     TooManyChanges(usize),
     #[error("the write has a log of another engine; give each engine a write of its own")]
     OtherEngine,
-    #[error("cannot convert what an earlier release has stored for log {0}: {1}")]
+    /// The directory is unchanged, and the earlier release can still open it.
+    #[error("cannot convert what an earlier release has stored for log {0}: {1}{hint}", hint = upgrade_hint(.1))]
     Upgrade(u32, Box<EngineError>),
-    #[error("the value that an earlier release has stored for log {0} is damaged; set it again")]
+    #[error("the value of log {0} is damaged; set it again")]
     ValueLost(u32),
     /// The log or the whole engine takes no more changes. One that was under way may or may not have become durable.
     #[error("{}", explain_fence(*.0))]
@@ -63,6 +65,36 @@ pub enum EngineError {
     Closed,
     #[error("a log must start below offset 2^62")]
     OffsetTooLarge,
+}
+
+impl EngineError {
+    /// Whether the disk is full, also if that has only cancelled the change.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            EngineError::Append(AppendError::NoSpace) | EngineError::Command(CommandError::NoSpace) => true,
+            EngineError::Cancelled(cause) => cause.is_disk_full(),
+            EngineError::Upgrade(_, cause) => cause.is_disk_full(),
+            _ => false,
+        }
+    }
+
+    /// What the changes get that this error of a change cancels.
+    pub(super) fn cause(&self) -> Arc<EngineError> {
+        Arc::new(match self {
+            EngineError::Cancelled(cause) => return Arc::clone(cause),
+            EngineError::Append(error) => EngineError::Append(error.clone()),
+            EngineError::Command(error) => EngineError::Command(error.clone()),
+            EngineError::Batch(error) => EngineError::Batch(*error),
+            EngineError::Fenced(reason) => EngineError::Fenced(*reason),
+            EngineError::Deleted(log) => EngineError::Deleted(*log),
+            EngineError::TooManyChanges(max) => EngineError::TooManyChanges(*max),
+            EngineError::OtherEngine => EngineError::OtherEngine,
+            EngineError::EpochTooLarge => EngineError::EpochTooLarge,
+            EngineError::OffsetTooLarge => EngineError::OffsetTooLarge,
+            other => unreachable!("no change fails with {other:?}"),
+        })
+    }
 }
 
 /// Unlike `#[from]`, this does not make the store's error the source, because that has the broker's words.
@@ -113,9 +145,7 @@ impl From<EngineError> for io::Error {
         let kind = match &error {
             EngineError::Open { source, .. } => source.kind(),
             EngineError::InUse(_) => io::ErrorKind::ResourceBusy,
-            EngineError::Append(AppendError::NoSpace) | EngineError::Command(CommandError::NoSpace) => {
-                io::ErrorKind::StorageFull
-            }
+            _ if error.is_disk_full() => io::ErrorKind::StorageFull,
             EngineError::Read(ReadError::Damaged { .. }) => io::ErrorKind::InvalidData,
             EngineError::Deleted(_) => io::ErrorKind::NotFound,
             _ => io::ErrorKind::Other,
@@ -135,6 +165,14 @@ fn ring_hint(error: &RingError) -> &'static str {
     }
 }
 
+fn upgrade_hint(cause: &EngineError) -> &'static str {
+    if cause.is_disk_full() {
+        " (the conversion needs room for a second copy of the records)"
+    } else {
+        ""
+    }
+}
+
 fn explain_fence(reason: FenceReason) -> String {
     let cause = match reason {
         FenceReason::JournalFailed => "a write to the journal failed",
@@ -144,7 +182,7 @@ fn explain_fence(reason: FenceReason) -> String {
             return "durable records of this log are damaged; restore or delete it".to_owned();
         }
         FenceReason::FilesMissing => {
-            return "files of this log are missing; put them back and open the directory again, or delete the log".to_owned();
+            return "files of this log are missing; put them back and open the directory again, or give them up with `Options::accept_loss`".to_owned();
         }
     };
     format!("{cause}; open the directory again to see what is durable")
@@ -188,9 +226,7 @@ fn explain_command(error: &CommandError) -> String {
             format!("epoch {asked} is below the log's epoch {current}")
         }
         CommandError::NoSpace => DISK_FULL.to_owned(),
-        CommandError::TooLarge { .. } => {
-            format!("{error}; raise `Options::journal_bytes`, or truncate between two batches")
-        }
+        CommandError::Disk(error) => format!("cannot get space for the journal: {error}"),
         other => other.to_string(),
     }
 }

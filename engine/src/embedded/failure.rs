@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use foldhash::HashMap;
 
-use crate::types::PartitionId;
+use super::EngineError;
+use super::storage::LogNumber;
 
 /// How many failures the program had learned of when it submitted a change.
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +27,7 @@ impl Learned {
 /// The failure of a change in one log, which the changes that it has cancelled there share.
 #[derive(Debug)]
 struct Failure {
-    cause: Arc<str>,
+    cause: Arc<EngineError>,
     learned: Learned,
     /// The first stamp after the program has received one of its errors.
     known_from: AtomicU64,
@@ -54,7 +55,7 @@ impl Notice {
 /// A log's failure outlasts its deletion, because `Engine::log` may create it again before the program has learned of it.
 #[derive(Default)]
 pub(super) struct Failures {
-    by_log: HashMap<PartitionId, Arc<Failure>>,
+    by_log: HashMap<LogNumber, Arc<Failure>>,
     learned: Learned,
     sweeps_at: usize,
 }
@@ -64,15 +65,24 @@ impl Failures {
         &self.learned
     }
 
+    /// Whether a change of the log may have to be cancelled.
+    pub(super) fn has(&self, log: LogNumber) -> bool {
+        !self.by_log.is_empty() && self.by_log.contains_key(&log)
+    }
+
     /// Why the next change of these logs is cancelled, if it is.
-    pub(super) fn cancelling(&mut self, logs: &[PartitionId], stamp: Stamp) -> Option<Arc<str>> {
+    pub(super) fn cancelling(
+        &mut self,
+        logs: impl Iterator<Item = LogNumber>,
+        stamp: Stamp,
+    ) -> Option<Arc<EngineError>> {
         let mut cause = None;
-        for id in logs {
-            match self.by_log.get(id) {
+        for id in logs.take(if self.by_log.is_empty() { 0 } else { usize::MAX }) {
+            match self.by_log.get(&id) {
                 Some(failure) if failure.cancels(stamp) => {
                     _ = cause.get_or_insert(Arc::clone(&failure.cause));
                 }
-                Some(_) => _ = self.by_log.remove(id),
+                Some(_) => _ = self.by_log.remove(&id),
                 None => {}
             }
         }
@@ -80,7 +90,7 @@ impl Failures {
     }
 
     /// Notes that the next change of these logs has failed, or was cancelled.
-    pub(super) fn add(&mut self, logs: &[PartitionId], cause: &Arc<str>) -> Notice {
+    pub(super) fn add(&mut self, logs: impl Iterator<Item = LogNumber>, cause: &Arc<EngineError>) -> Notice {
         let new = || {
             Arc::new(Failure {
                 cause: Arc::clone(cause),
@@ -88,13 +98,13 @@ impl Failures {
                 known_from: AtomicU64::new(u64::MAX),
             })
         };
-        let of_log = |id: &PartitionId| Arc::clone(self.by_log.entry(*id).or_insert_with(new));
-        Notice(logs.iter().map(of_log).collect())
+        let of_log = |id: LogNumber| Arc::clone(self.by_log.entry(id).or_insert_with(new));
+        Notice(logs.map(of_log).collect())
     }
 
     /// Now and then forgets the failures that were known at `stamp`, unless an earlier change of their log may be waiting.
     /// Those of deleted logs would otherwise pile up.
-    pub(super) fn sweep(&mut self, stamp: Stamp, is_busy: impl Fn(PartitionId) -> bool) {
+    pub(super) fn sweep(&mut self, stamp: Stamp, is_busy: impl Fn(LogNumber) -> bool) {
         if self.by_log.len() >= self.sweeps_at {
             self.by_log.retain(|id, it| it.cancels(stamp) || is_busy(*id));
             self.sweeps_at = 2 * self.by_log.len() + 1;
@@ -105,23 +115,24 @@ impl Failures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::embedded::log_id;
 
     #[test]
     fn only_the_failures_that_can_still_cancel_a_change_are_kept() {
-        let (mut failures, cause) = (Failures::default(), Arc::from("cause"));
+        let (mut failures, cause) = (Failures::default(), Arc::new(EngineError::EmptyBatch));
         let first = failures.learned().stamp();
-        drop(failures.add(&[log_id(0)], &cause));
+        drop(failures.add([LogNumber(0)].into_iter(), &cause));
         for number in 1..1_000 {
-            failures.sweep(failures.learned().stamp(), |id| id == log_id(1));
-            failures.add(&[log_id(number)], &cause).on_received();
+            failures.sweep(failures.learned().stamp(), |id| id == LogNumber(1));
+            failures
+                .add([LogNumber(number)].into_iter(), &cause)
+                .on_received();
         }
         assert!(failures.by_log.len() < 10);
         assert!(
             failures
-                .cancelling(&[log_id(0)], failures.learned().stamp())
+                .cancelling([LogNumber(0)].into_iter(), failures.learned().stamp())
                 .is_some()
         );
-        assert!(failures.cancelling(&[log_id(1)], first).is_some());
+        assert!(failures.cancelling([LogNumber(1)].into_iter(), first).is_some());
     }
 }

@@ -2,16 +2,19 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::task::Poll;
 
-use smallvec::SmallVec;
-
-use super::driver::{Command, Commands};
-use super::operation::{Ack, ChangeKind, Query, Scope, Span};
-use super::pending::{Pending, Reply};
-use super::queues::Call;
-use super::{Batch, EngineError, Fetched, write};
-use crate::store::write::{Append, Part};
-use crate::types::{LeaderEpoch, Offset, PartitionId};
+use super::change::{Change, Operation};
+use super::coalescer::MAX_VALUE_BYTES;
+use super::pending::{Answer, Pending};
+use super::sequencer::{Order, Scope, Sequencer, Step};
+use super::shared::Shared;
+use super::storage::{Edit, LogNumber};
+use super::write::check_size;
+use super::{Batch, EngineError, Fetched};
+use crate::formats::batch::NewRecord;
+use crate::io::uring::wall_ms;
+use crate::types::{LeaderEpoch, Offset};
 
 /// The offsets, epoch and size of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,41 +62,57 @@ pub struct LogStatus {
 /// | [`Append`](EngineError::Append) | A batch or value is too large, the disk is full, or the batch would get another offset |
 /// | [`Command`](EngineError::Command) | An offset or epoch is not possible for this log, or the disk is full |
 /// | [`EpochTooLarge`](EngineError::EpochTooLarge), [`OffsetTooLarge`](EngineError::OffsetTooLarge) | It is not possible for any log |
-/// | [`Read`](EngineError::Read) | The offset is outside the log, or the records to read or truncate are damaged or unreadable |
+/// | [`Read`](EngineError::Read) | The offset is outside the log, or the records are damaged or unreadable |
 /// | [`Fenced`](EngineError::Fenced) | A write or sync has failed, or the log is damaged as a whole. Its records can still be read, and the error says what to do |
 /// | [`Deleted`](EngineError::Deleted), [`Closed`](EngineError::Closed) | The log or its engine is gone |
 #[derive(Debug, Clone)]
 pub struct LogHandle {
-    id: PartitionId,
+    number: LogNumber,
     scope: Scope,
-    commands: Arc<Commands>,
+    shared: Arc<Shared>,
 }
 
 impl LogHandle {
-    fn new(id: PartitionId, commands: &Arc<Commands>) -> LogHandle {
-        LogHandle {
-            id,
-            scope: Scope::Durable,
-            commands: Arc::clone(commands),
-        }
+    /// Resolves to what `wrap` makes of the handle, if the log exists by then.
+    fn look_up<T: Send + 'static>(
+        (number, creates): (LogNumber, bool),
+        shared: &Arc<Shared>,
+        wrap: fn(Option<LogHandle>) -> T,
+    ) -> Pending<T> {
+        let (scope, order) = (
+            Scope::Durable,
+            if creates { Order::All } else { Order::Log(number) },
+        );
+        let mut handle = Some(LogHandle {
+            number,
+            scope,
+            shared: Arc::clone(shared),
+        });
+        shared.call((order, Some(number)), move |sequencer| {
+            match sequencer.open(number, creates) {
+                Poll::Pending => Step::Blocked,
+                Poll::Ready((result, seq)) => Step::Done(Answer::new(
+                    result.map(|exists| wrap(handle.take_if(|_| exists))),
+                    seq,
+                )),
+            }
+        })
     }
 
-    pub(super) fn open(id: PartitionId, commands: &Arc<Commands>) -> Pending<LogHandle> {
-        let ack = |reply| Ack::Opened(reply, LogHandle::new(id, commands));
-        commands.change(SmallVec::from([id]), ChangeKind::Open { creates: true }, ack)
+    pub(super) fn open(number: LogNumber, shared: &Arc<Shared>) -> Pending<LogHandle> {
+        LogHandle::look_up((number, true), shared, |it| it.expect("it was created"))
     }
 
-    pub(super) fn find(id: PartitionId, commands: &Arc<Commands>) -> Pending<Option<LogHandle>> {
-        let ack = |reply| Ack::Found(reply, Some(LogHandle::new(id, commands)));
-        commands.change(SmallVec::from([id]), ChangeKind::Open { creates: false }, ack)
+    pub(super) fn find(number: LogNumber, shared: &Arc<Shared>) -> Pending<Option<LogHandle>> {
+        LogHandle::look_up((number, false), shared, |it| it)
     }
 
-    pub(super) fn id(&self) -> PartitionId {
-        self.id
+    pub(super) fn number(&self) -> LogNumber {
+        self.number
     }
 
-    pub(super) fn commands(&self) -> &Arc<Commands> {
-        &self.commands
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.shared
     }
 
     /// A handle whose reads and status include all earlier appends, even those that a crash could still lose.
@@ -105,9 +124,18 @@ impl LogHandle {
         }
     }
 
-    /// Appends one record. Resolves to its offset when it is durable.
+    /// Appends one record. Resolves to its offset when it is durable. Small ones that share a sync may also share a batch.
     pub fn append(&self, value: impl AsRef<[u8]>) -> Pending<Offset> {
-        self.submit_batch(Batch::of_values([value.as_ref()]), None)
+        let value = value.as_ref();
+        let record = NewRecord {
+            timestamp: wall_ms(),
+            value: Some(value),
+            ..NewRecord::default()
+        };
+        let coalesced = (value.len() <= MAX_VALUE_BYTES).then(|| self.shared.coalesce(self.number, record));
+        coalesced
+            .flatten()
+            .unwrap_or_else(|| self.submit_batch(Batch::new([record]), None))
     }
 
     /// Appends a batch. Resolves to the offset of its first record when all are durable.
@@ -125,11 +153,7 @@ impl LogHandle {
     /// [`Options::memory_bytes`](super::Options::memory_bytes) queued at most, plus a batch each. Its only error is
     /// [`EngineError::Closed`].
     pub fn ready(&self) -> Pending<()> {
-        if self.commands.backlog.is_full() {
-            self.commands.call(Command::AwaitRoom)
-        } else {
-            self.commands.at_once(())
-        }
+        self.shared.call((Order::None, None), Sequencer::await_room)
     }
 
     /// Reads about `max_bytes` from `offset` on, and at least one batch unless `offset` is the end.
@@ -139,12 +163,7 @@ impl LogHandle {
 
     /// Like [`read`](Self::read), but only the records at `offsets`. Continue at [`Fetched::next_offset`] until the result is empty.
     pub fn read_range(&self, offsets: Range<Offset>, max_bytes: usize) -> Pending<Fetched> {
-        let span = Span {
-            offsets,
-            max_bytes,
-            scope: self.scope,
-        };
-        self.query(|reply| Query::Read(span, reply))
+        self.query(move |it, log, scope| it.read(log, scope, &offsets, max_bytes))
     }
 
     /// Reads the record at `offset`. The result is empty if that is the end.
@@ -154,93 +173,89 @@ impl LogHandle {
 
     /// Resolves once the log is durable beyond `offset`, which may be at once. Drop the result to stop waiting.
     pub fn wait_for(&self, offset: Offset) -> Pending<()> {
-        self.query(|reply| Query::WaitFor(offset, reply))
+        self.query(move |it, log, _| it.wait_for(log, offset))
     }
 
     /// The log's start, end, epoch and size.
     pub fn status(&self) -> Pending<LogStatus> {
-        self.query(|reply| Query::Status(self.scope, reply))
+        self.query(|it, log, scope| it.status(log, scope))
     }
 
     /// The largest epoch of this log that is at most `epoch`, and the offset at which it ends.
     pub fn epoch_end(&self, epoch: LeaderEpoch) -> Pending<Option<(LeaderEpoch, Offset)>> {
-        self.query(|reply| Query::EpochEnd(epoch, reply))
+        self.query(move |it, log, _| it.epoch_end(log, epoch))
     }
 
     /// Starts `epoch` at the end of the log, durably. It must not be below the current one.
     pub fn start_epoch(&self, epoch: LeaderEpoch) -> Pending<()> {
-        self.change(ChangeKind::StartEpoch(epoch))
+        self.edit(Edit::StartEpoch(epoch))
     }
 
     /// Removes the records and epochs from `offset` on, durably. If that is below the start, the log continues there in epoch 0.
     pub fn truncate(&self, offset: Offset) -> Pending<()> {
-        self.change(ChangeKind::Truncate(offset))
+        self.edit(Edit::Truncate(offset))
     }
 
     /// Removes the records below `offset`, durably. If that is beyond the end, the log continues there.
     pub fn trim(&self, offset: Offset) -> Pending<()> {
-        self.change(ChangeKind::Trim(offset))
+        self.edit(Edit::Trim(offset))
     }
 
     /// Removes all records, durably, and continues at `offset` in the current epoch. The offset must be below 2^62.
     pub fn reset(&self, offset: Offset) -> Pending<()> {
-        self.change(ChangeKind::Reset(offset))
+        self.edit(Edit::Reset(offset))
     }
 
     /// Replaces the small value that is kept beside the records, such as a vote. It is durable no sooner than the earlier
     /// changes, and no later than the next ones. Only [`delete`](Self::delete) removes it.
     pub fn set_value(&self, value: impl AsRef<[u8]>) -> Pending<()> {
-        self.change(self.write_of(value.as_ref()))
+        let value = value.as_ref();
+        let operation = check_size(value.len(), &self.shared).and_then(|()| Operation::set_value(value));
+        self.change(operation, |(), _| ())
     }
 
-    /// Like [`set_value`](Self::set_value), for the one that an earlier release has stored.
-    pub(super) fn convert_value(&self, value: &[u8]) -> Pending<()> {
-        self.change(match self.write_of(value) {
-            ChangeKind::Write(parts) => ChangeKind::Convert(parts),
-            refused => refused,
-        })
-    }
-
-    fn write_of(&self, value: &[u8]) -> ChangeKind {
-        let part = Part {
-            value: Some(value.into()),
-            ..Part::new(self.id)
-        };
-        write::checked(SmallVec::from([part]), value.len(), &self.commands)
-    }
-
-    /// The last value that was [set](Self::set_value). One that was damaged when its directory was converted gives
-    /// [`EngineError::ValueLost`].
+    /// The last value that was [set](Self::set_value). One that is damaged gives [`EngineError::ValueLost`].
     pub fn value(&self) -> Pending<Option<Vec<u8>>> {
-        self.query(Query::Value)
+        self.query(|it, log, _| it.value(log))
     }
 
     /// Deletes the log, durably, even if it is fenced. Waits and later calls fail with [`EngineError::Deleted`], until
     /// [`Engine::log`](super::Engine::log) creates an empty log with this number.
     pub fn delete(&self) -> Pending<()> {
-        self.change(ChangeKind::Delete)
+        self.edit(Edit::Delete)
     }
 
     fn submit_batch(&self, batch: Result<Batch, EngineError>, base: Option<Offset>) -> Pending<Offset> {
-        let kind = batch.map_or_else(ChangeKind::Refused, |Batch(encoded)| {
-            let batch = encoded.bytes;
-            let part = Part {
-                appends: SmallVec::from([Append { batch, base }]),
-                ..Part::new(self.id)
-            };
-            write::checked(SmallVec::from([part]), encoded.size_without_table, &self.commands)
+        let operation = batch.and_then(|Batch(encoded)| {
+            check_size(encoded.size_without_table, &self.shared)?;
+            Ok(Operation::Append(encoded.bytes, base))
         });
-        self.commands.change(SmallVec::from([self.id]), kind, |reply| {
-            Ack::Offset(reply, Offset(0))
-        })
+        self.change(operation, |result, offset| *result = offset)
     }
 
-    fn change(&self, kind: ChangeKind) -> Pending<()> {
-        self.commands.change(SmallVec::from([self.id]), kind, Ack::Done)
+    fn edit(&self, edit: Edit) -> Pending<()> {
+        self.change(Ok(Operation::Edit(edit)), |(), _| ())
     }
 
-    fn query<T>(&self, query: impl FnOnce(Reply<T>) -> Query) -> Pending<T> {
-        self.commands
-            .call(|reply| Command::Call(Call::Query(self.id, query(reply))))
+    fn change<T: Default + Send + 'static>(
+        &self,
+        operation: Result<Operation, EngineError>,
+        on_append: fn(&mut T, Offset),
+    ) -> Pending<T> {
+        let (operation, refused) = match operation {
+            Ok(operation) => (operation, None),
+            Err(error) => (Operation::placeholder(), Some(error)),
+        };
+        self.shared
+            .change(Change::of(self.number, operation), refused, on_append)
+    }
+
+    fn query<T: Send + 'static>(
+        &self,
+        query: impl Fn(&mut Sequencer, LogNumber, Scope) -> Step<T> + Send + 'static,
+    ) -> Pending<T> {
+        let (log, scope) = (self.number, self.scope);
+        self.shared
+            .call((Order::Log(log), Some(log)), move |it| query(it, log, scope))
     }
 }

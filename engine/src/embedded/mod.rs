@@ -1,18 +1,21 @@
-//! The engine as a library: a store, its ring and its thread behind handles.
+//! The engine as a library: a storage, its ring and its thread behind handles.
 
-mod backlog;
 mod batches;
+mod change;
+mod coalescer;
+mod directory;
 mod driver;
 mod error;
 mod failure;
 mod gather;
 mod handle;
-mod operation;
+mod lone;
 mod options;
 mod pending;
-mod queues;
 mod sequencer;
+mod shared;
 mod stats;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -23,23 +26,24 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use batches::{Batch, Fetched};
-use driver::{Command, Commands};
 pub use error::EngineError;
 pub use handle::{LogHandle, LogStatus};
-use operation::LOGS;
 pub use options::Options;
 pub use pending::Pending;
+use sequencer::{Order, Sequencer, Step};
+use shared::Shared;
 pub use stats::EngineStats;
+use storage::LogNumber;
 pub use write::WriteBatch;
 
 use crate::io::buf::MemoryShare;
 use crate::io::fault::Fault;
-use crate::types::{Offset, PartitionId};
+use crate::types::Offset;
 
 /// An open directory of logs. Dropping it closes it.
 #[derive(Debug)]
 pub struct Engine {
-    commands: Arc<Commands>,
+    shared: Arc<Shared>,
     thread: Option<driver::Thread>,
     /// Dropped after the thread has ended, and has returned its buffers.
     _memory: MemoryShare,
@@ -62,53 +66,52 @@ impl Engine {
     pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<Engine, EngineError> {
         options.check()?;
         let memory = MemoryShare::new(options.buffer_bytes());
-        let (commands, thread) = driver::spawn(dir.as_ref(), options)?;
-        let engine = Engine {
-            commands,
+        let (shared, thread) = driver::spawn(dir.as_ref(), options)?;
+        Ok(Engine {
+            shared,
             thread: Some(thread),
             _memory: memory,
-        };
-        upgrade::run(&engine.commands)?;
-        Ok(engine)
+        })
     }
 
     /// The log with this number. A new one is empty and in epoch 0.
     pub fn log(&self, number: u32) -> Pending<LogHandle> {
-        LogHandle::open(log_id(number), &self.commands)
+        LogHandle::open(LogNumber(number), &self.shared)
     }
 
     /// The log with this number, if it exists.
     pub fn existing_log(&self, number: u32) -> Pending<Option<LogHandle>> {
-        LogHandle::find(log_id(number), &self.commands)
+        LogHandle::find(LogNumber(number), &self.shared)
     }
 
     /// Applies all changes of the write or none, in each log after the earlier calls. Resolves to the offset of each append's
     /// first record when all are durable. If it fails, so do the later changes of all its logs, as described for [`LogHandle`].
     ///
-    /// Its batches and values, with 72 bytes for each, must fit into [`max_batch_bytes`](Self::max_batch_bytes).
+    /// Its batches and values, with 72 bytes for each operation, must fit into [`max_batch_bytes`](Self::max_batch_bytes).
     pub fn write(&self, write: WriteBatch) -> Pending<Vec<Offset>> {
-        write.submit(&self.commands)
+        write.submit(&self.shared)
     }
 
     /// The largest [batch](Batch::size) or value that this engine is sure to take. It follows from [`Options::journal_bytes`].
     #[must_use]
     pub fn max_batch_bytes(&self) -> usize {
-        self.commands.max_batch_bytes
+        self.shared.max_batch_bytes
     }
 
     /// The numbers of the logs that exist after the earlier calls, ascending.
     pub fn logs(&self) -> Pending<Vec<u32>> {
-        self.commands.call(|reply| Command::List(LOGS, reply))
+        self.shared.call((Order::All, None), Sequencer::list)
     }
 
     /// The engine's counters and sizes.
     pub fn stats(&self) -> Pending<EngineStats> {
-        self.commands.call(Command::Stats)
+        self.shared
+            .call((Order::None, None), |it| Step::at_once(it.stats()))
     }
 
     /// Replaces the fault plan; see [`Options::faults`]. Fails unless the engine was opened with a plan, which may be empty.
     pub fn set_faults(&self, faults: Vec<Fault>) -> Pending<()> {
-        self.commands.call(|reply| Command::SetFaults(faults, reply))
+        self.shared.set_faults(faults)
     }
 
     /// Completes everything submitted so far, erases deleted records from the journal, makes a checkpoint and unlocks the directory. Blocks. Handles fail from then on.
@@ -121,15 +124,11 @@ impl Engine {
     }
 
     fn join(&mut self) -> Result<(), EngineError> {
-        self.commands.send(Command::Close);
+        self.shared.begin_close();
         self.thread
             .take()
             .map_or(Ok(()), |thread| thread.join().unwrap_or(Err(EngineError::Closed)))
     }
-}
-
-fn log_id(index: u32) -> PartitionId {
-    PartitionId { topic: LOGS, index }
 }
 
 impl Drop for Engine {

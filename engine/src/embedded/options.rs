@@ -1,17 +1,18 @@
 //! Settings of the embedded engine.
 
 use super::EngineError;
-use crate::config::{StoreConfig, UnnamedLoss};
+use super::storage::Settings;
+use crate::config::{StoreConfig, UnnamedLoss, max_batch_bytes};
 use crate::io::fault::Fault;
 use crate::io::probe::descriptor_limit;
 use crate::io::uring::Driver;
-use crate::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_BYTES};
-use crate::partition::settings::LogSettings;
+use crate::limits::{BLOCK, MAX_SEGMENT_BYTES};
 use crate::types::{Owner, ShardId};
 
 const MIB: u64 = 1 << 20;
-/// The journal, its snapshots and its packs take up to 21 of them.
 const MIN_OPEN_FILES: usize = 32;
+/// The lock, the ring, the directory and the file that a caller writes.
+const OTHER_FILES: usize = 8;
 
 /// Settings of an [`Engine`](super::Engine). All can change between opens.
 #[derive(Debug, Clone)]
@@ -41,7 +42,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The size to which the journal grows; 128 MiB by default. A batch may take just under 1/64 of it, or 1/128 from 1 GiB.
+    /// The space that the journal keeps however few records it has; 128 MiB by default.
+    /// A batch may take just under 1/64 of it, or 1/128 from 1 GiB.
     pub fn journal_bytes(self, journal_bytes: u64) -> Options {
         Options {
             journal_bytes,
@@ -54,7 +56,8 @@ impl Options {
         Options { memory_bytes, ..self }
     }
 
-    /// Size of a log's files, and so the unit in which trimming frees space; 256 MiB by default.
+    /// Limits the size of the journal's files, which are the unit in which trimming frees space. They have at least 1 MiB, and at most
+    /// an eighth of [`journal_bytes`](Self::journal_bytes) and 256 MiB by default.
     pub fn segment_bytes(self, segment_bytes: u64) -> Options {
         Options {
             segment_bytes,
@@ -62,7 +65,7 @@ impl Options {
         }
     }
 
-    /// About how many files stay open; half of the process's limit by default. Beyond that, logs take turns, which slows their appends.
+    /// About how many files stay open; half of the process's limit by default. Beyond that, reads of old records open their files again.
     pub fn open_files(self, open_files: usize) -> Options {
         Options {
             open_files: Some(open_files),
@@ -78,7 +81,7 @@ impl Options {
         }
     }
 
-    /// Opens a directory whose journal has lost changes that cannot be identified, which is otherwise refused. Any log may then
+    /// Opens a directory whose journal lacks a file, or has lost changes that cannot be identified, which is otherwise refused. Any log may then
     /// be missing, lack records, or have an earlier value, an earlier epoch or records that were removed.
     pub fn accept_loss(self, accepts_loss: bool) -> Options {
         Options { accepts_loss, ..self }
@@ -115,46 +118,46 @@ impl Options {
 
     /// The engine's share of the process's buffers.
     pub(super) fn buffer_bytes(&self) -> usize {
-        usize::try_from(self.store_config().buffer_bytes()).unwrap_or(usize::MAX)
+        usize::try_from(self.memory_bytes).unwrap_or(usize::MAX)
     }
 
     pub(super) fn backlog_bytes(&self) -> usize {
-        usize::try_from(self.memory_bytes / 4).unwrap_or(usize::MAX)
+        self.buffer_bytes() / 4
     }
 
-    pub(super) fn store_config(&self) -> StoreConfig {
-        let defaults = StoreConfig::new(0, ShardId(0));
-        let files = if self.journal_bytes < 1024 * MIB { 8 } else { 16 };
-        let dirty_bytes = self.memory_bytes / 2;
-        StoreConfig {
-            owner: Owner::Library,
-            journal_files: files as usize,
-            journal_file_bytes: self.journal_bytes / files / MIB * MIB,
-            resize_journal: true,
-            unnamed_loss: if self.accepts_loss { UnnamedLoss::Accept } else { UnnamedLoss::Refuse },
-            checkpoint_bytes: defaults.checkpoint_bytes.min(self.journal_bytes / 4),
-            memory_bytes: self.memory_bytes,
-            dirty_bytes,
-            burst_bytes: (dirty_bytes / 4 * 3).min(self.journal_bytes / 2),
-            open_files: self
-                .open_files
-                .unwrap_or_else(|| (descriptor_limit() / 2).max(MIN_OPEN_FILES)),
-            // There is no other replica to fail over to, so appends wait for a stalled disk.
-            stall_ns: 0,
-            // Small pieces shield a broker's many clients from each other. Here each would cost the one writer another sync.
-            calm_bytes: 2 * MIB,
-            write_back_bytes: 2 * MIB,
-            delete_delay_ms: 0,
-            ..defaults
+    fn share_of_journal(&self) -> u64 {
+        self.journal_bytes / if self.journal_bytes < 1024 * MIB { 8 } else { 16 } / MIB * MIB
+    }
+
+    pub(super) fn max_batch_bytes(&self) -> usize {
+        max_batch_bytes(self.share_of_journal(), BLOCK)
+    }
+
+    pub(super) fn settings(&self) -> Settings {
+        let open_files = self
+            .open_files
+            .unwrap_or_else(|| (descriptor_limit() / 2).max(MIN_OPEN_FILES));
+        Settings {
+            journal_bytes: self.journal_bytes,
+            file_bytes: self.share_of_journal().min(self.segment_bytes).max(MIB) as u32,
+            memory_bytes: self.buffer_bytes(),
+            open_files: open_files - OTHER_FILES,
+            accepts_loss: self.accepts_loss,
         }
     }
 
-    pub(super) fn log_settings(&self) -> LogSettings {
-        LogSettings {
-            segment_bytes: self.segment_bytes,
-            retention_ms: None,
-            max_message_bytes: MAX_BATCH_BYTES,
-            ..LogSettings::default()
+    /// For the store that reads the directory of an earlier release.
+    pub(super) fn old_store_config(&self, owner: Owner) -> StoreConfig {
+        StoreConfig {
+            owner,
+            journal_files: 8,
+            journal_file_bytes: MIB,
+            unnamed_loss: if self.accepts_loss { UnnamedLoss::Accept } else { UnnamedLoss::Refuse },
+            memory_bytes: self.memory_bytes,
+            dirty_bytes: self.memory_bytes / 2,
+            open_files: self.settings().open_files,
+            stall_ns: 0,
+            ..StoreConfig::new(0, ShardId(0))
         }
     }
 }

@@ -1,625 +1,563 @@
-//! Passes calls to a store in their order, and replies to them. Sans-IO.
+//! Passes calls to the storage in their order, and answers them. Sans-IO.
 //!
-//! A change does not wait for the earlier ones to be durable, because the journal keeps their order. Only a deletion, and a
-//! truncation that waits for appends or has files to rename, hold back the later calls of their log.
+//! A call runs at once, on its caller's thread, and its [`Answer`] counts from the frame on that makes it true. Only a change that
+//! lacks room waits here. So do all later changes, and the other calls of their logs.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
-use std::task::{Poll, ready};
+use std::collections::hash_map::Entry;
+use std::ops::Range;
+use std::task::Poll;
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashMap;
 
-use super::backlog::Backlog;
-use super::failure::{Failures, Learned, Notice};
-use super::operation::{Ack, Change, ChangeKind, LOGS, LogIds, Query, Scope, Span};
-use super::pending::Reply;
-use super::queues::{Call, Queues};
-use super::waiter::{Waiter, wake_all};
-use super::{EngineError, EngineStats, Fetched, LogStatus, upgrade};
+use super::change::{Change, Operation};
+use super::coalescer::Coalescer;
+use super::failure::{Failures, Stamp};
+use super::pending::{Answer, Reply};
+use super::storage::{Edit, Log, LogNumber, Outcome, ReadId, Records, Seq, Storage};
+use super::waiter::Waiter;
+use super::{EngineError, EngineStats, Fetched, LogStatus};
 use crate::canary::Canary;
-use crate::error::{CommandError, FenceReason, ReadError};
-use crate::formats::epochs::EpochOf;
-use crate::io::{Completion, DiskError, DiskOp, OpId};
-use crate::limits::BLOCK;
-use crate::partition::log::{Log, PartitionView};
-use crate::partition::requests::ReadRequest;
-use crate::partition::settings::LogSettings;
-use crate::store::write::{Begun, Part};
-use crate::store::{Outbox, Store, StoreEvent};
-use crate::types::{Now, Offset, PartitionId, TopicId};
+use crate::error::{AppendError, CommandError, FenceReason, ReadError};
+use crate::formats::batch::NewRecord;
+use crate::io::DiskError;
+use crate::types::{LeaderEpoch, Now, Offset};
 
-const MAX_CALLS: usize = 128;
-/// Bytes of changes per turn, so that the device gets work while more arrive.
-const TURN_BYTES: usize = 512 << 10;
-/// Leaves room for more records than a disk can hold.
-const MAX_OFFSET: Offset = Offset(1 << 62);
+/// About the memory of a call that waits, without its batches.
+const CALL_BYTES: usize = 256;
+/// Changes wait beyond this many unsynced bytes, which keep any device busy.
+const UNSYNCED_BYTES: usize = 16 << 20;
 
-/// A change that is in the journal.
-struct Unsynced {
-    /// The sequence number of its last record.
-    seq: u64,
-    ack: Ack,
-    /// The logs whose queries wait for it.
-    logs: LogIds,
+pub(super) type Clock = Box<dyn Fn() -> Now + Send>;
+type Finish = Box<dyn FnOnce(&mut Sequencer, Result<Records, ReadError>) + Send>;
+type Register<T> = Box<dyn FnOnce(&mut Sequencer, Reply<T>)>;
+
+/// What a call has come to.
+pub(super) enum Step<T> {
+    /// Nothing has changed, and it is repeated in a later turn.
+    Blocked,
+    Done(Answer<T>),
+    /// It has taken effect, and this arranges for its answer.
+    Later(Register<T>),
+}
+
+/// Which records a query sees.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    Durable,
+    /// Also those of the earlier appends that are still on their way to the disk.
+    Pending,
+}
+
+/// Which of the waiting calls a new one must follow.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Order {
+    None,
+    Log(LogNumber),
+    All,
+}
+
+struct Waiting {
+    /// Returns whether it has run.
+    call: Box<dyn FnMut(&mut Sequencer) -> bool + Send>,
+    logs: Vec<LogNumber>,
+    bytes: usize,
 }
 
 pub(super) struct Sequencer {
-    store: Store,
-    out: Outbox,
-    settings: LogSettings,
-    queues: Queues,
-    /// Changes that the store has no room for yet. They are tried again in every turn.
-    blocked: Vec<Change>,
-    /// Calls that wait for an event of the store, by token.
-    underway: HashMap<u64, Call>,
-    /// Of both kinds together.
-    max_calls: usize,
-    last_token: u64,
-    turn_bytes: usize,
-    unsynced: VecDeque<Unsynced>,
-    backlog: Backlog,
+    storage: Storage,
+    clock: Clock,
+    failures: Failures,
+    coalescer: Coalescer,
+    waiting: VecDeque<Waiting>,
+    /// How often each log is among those of the waiting calls.
+    busy: HashMap<LogNumber, usize>,
+    waiting_bytes: usize,
+    max_backlog: usize,
     /// They wait for the backlog to shrink.
     writers: Vec<Reply<()>>,
-    failures: Failures,
-    /// Logs that show a change which the store's fence has left with an unknown outcome.
-    uncertain: HashSet<PartitionId>,
-    /// The journal's last record before any call.
-    recovered_seq: u64,
-    /// Handles see by it that the engine has ended.
-    life: Arc<()>,
+    /// Each waits until its log is durable beyond its offset.
+    followers: HashMap<LogNumber, Vec<(Offset, Reply<()>)>>,
+    reads: HashMap<ReadId, Finish>,
+    /// Each has its answer, and waits for its frame.
+    sleepers: Vec<(Seq, Waiter)>,
+    woken: Vec<Waiter>,
     /// The batches and values that were written, and their bytes.
     written: (u64, u64),
-    /// Changes that were acknowledged since [`Sequencer::acknowledge`].
-    acknowledged: usize,
-    /// Their callers, until all events are handled.
-    callers: Vec<Waiter>,
+}
+
+fn done<T>(result: Result<T, EngineError>, seq: Seq) -> Step<T> {
+    Step::Done(Answer::new(result, seq))
 }
 
 impl Sequencer {
-    pub(super) fn new(store: Store, settings: LogSettings, backlog: Backlog) -> Sequencer {
+    pub(super) fn new(storage: Storage, clock: Clock, max_backlog: usize) -> Sequencer {
         Sequencer {
-            // Each call may open a file beyond the limit.
-            max_calls: MAX_CALLS.min(store.cfg.open_files / 4),
-            recovered_seq: store.commit.taken(),
-            store,
-            out: Outbox::default(),
-            settings,
-            queues: Queues::default(),
-            blocked: Vec::new(),
-            underway: HashMap::default(),
-            last_token: 0,
-            turn_bytes: 0,
-            unsynced: VecDeque::new(),
-            backlog,
-            writers: Vec::new(),
+            storage,
+            clock,
             failures: Failures::default(),
-            uncertain: HashSet::default(),
-            life: Arc::default(),
+            coalescer: Coalescer::default(),
+            waiting: VecDeque::new(),
+            busy: HashMap::default(),
+            waiting_bytes: 0,
+            max_backlog,
+            writers: Vec::new(),
+            followers: HashMap::default(),
+            reads: HashMap::default(),
+            sleepers: Vec::new(),
+            woken: Vec::new(),
             written: (0, 0),
-            acknowledged: 0,
-            callers: Vec::new(),
         }
     }
 
-    pub(super) fn store(&mut self) -> &mut Store {
-        &mut self.store
+    pub(super) fn storage(&mut self) -> &mut Storage {
+        &mut self.storage
     }
 
-    /// What it shares with the handles.
-    pub(super) fn shared(&self) -> (Backlog, Learned, Weak<()>) {
-        (
-            self.backlog.clone(),
-            self.failures.learned().clone(),
-            Arc::downgrade(&self.life),
-        )
+    pub(super) fn now(&self) -> Now {
+        (self.clock)()
     }
 
-    pub(super) fn stats(&self) -> EngineStats {
-        EngineStats::of(&self.store, &self.backlog, self.written)
+    pub(super) fn stamp(&self) -> Stamp {
+        self.failures.learned().stamp()
     }
 
-    /// The journal write of a change waits for the end of the turn.
-    pub(super) fn submit(&mut self, now: Now, call: Call) {
-        if self.has_room() && self.queues.is_free_for(&call) {
-            self.start(now, call);
-        } else {
-            self.queues.push(call);
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(super) fn must_wait(&self, order: Order) -> bool {
+        match order {
+            Order::None => false,
+            Order::Log(log) => self.has_waiting() && self.busy.contains_key(&log),
+            Order::All => self.has_waiting(),
         }
     }
 
-    /// Replies with the numbers of the topic's logs, as the earlier calls leave them.
-    pub(super) fn list(&mut self, now: Now, topic: TopicId, reply: Reply<Vec<u32>>) {
-        let is_busy = |id: &PartitionId| id.topic == topic && self.queues.is_busy(*id);
-        let ids = self.store.partitions().map(|(id, _)| id);
-        let idle = ids.filter(|id| id.topic == topic && !is_busy(id));
-        let change = Change {
-            logs: self.queues.logs().into_iter().filter(is_busy).collect(),
-            kind: ChangeKind::List,
-            stamp: self.failures.learned().stamp(),
-            ack: Ack::Listed(reply, idle.map(|id| id.index).collect()),
-            _charge: None,
-        };
-        if change.logs.is_empty() {
-            self.start(now, Call::Change(change));
-        } else {
-            self.queues.push(Call::Change(change));
-        }
-    }
-
-    /// No completion will follow, so the changes in flight have an unknown outcome.
-    pub(super) fn on_ring_failed(&mut self, now: Now) {
-        self.store.fence_shard(FenceReason::JournalFailed, &mut self.out);
-        self.handle_events(now);
-    }
-
-    /// Replies once the backlog is below its limit.
-    pub(super) fn await_room(&mut self, reply: Reply<()>) {
-        self.writers.push(reply);
-    }
-
-    pub(super) fn complete(&mut self, now: Now, completion: Completion) {
-        self.store.handle(now, completion, &mut self.out);
-    }
-
-    /// Ends a turn of the loop, and returns the disk operations to submit.
-    pub(super) fn turn_end(&mut self, now: Now) -> std::vec::Drain<'_, (OpId, DiskOp)> {
-        self.dispatch(now);
-        if self.store.next_wake().is_some_and(|due| due <= now.mono) {
-            self.store.tick(now, &mut self.out);
-        }
-        self.store.turn_end(now, &mut self.out);
-        // Only a broker has a use for them.
-        self.store.take_journal_latencies();
-        self.out.ops.drain(..)
-    }
-
-    /// Replies to what has completed. Returns how many changes were acknowledged since the last call, and leaves it to the caller
-    /// to wake those who wait for them.
-    pub(super) fn acknowledge(&mut self, now: Now, callers: &mut Vec<Waiter>) -> usize {
-        self.handle_events(now);
-        callers.append(&mut self.callers);
-        // Their callers are not about to submit anything if they wait for calls that were held back.
-        std::mem::take(&mut self.acknowledged) * usize::from(!self.queues.has_runnable())
-    }
-
-    pub(super) fn next_wake(&self) -> Option<u64> {
-        if !self.out.events.is_empty() || (self.has_room() && self.queues.has_runnable()) {
-            Some(0)
-        } else {
-            self.store.next_wake()
-        }
-    }
-
-    /// Stops the store once every call has completed. Returns the outcome when it has stopped.
-    pub(super) fn close(&mut self, now: Now) -> Option<Result<(), EngineError>> {
-        if self.unsynced.is_empty()
-            && !self.queues.has_calls()
-            && !self.store.stop.has_begun()
-            && self.store.finish_erasure(now, &mut self.out)
-        {
-            // If only the journal had the last changes, damage there would pass for a crash before they were durable.
-            if self.store.commit.taken() > self.recovered_seq {
-                self.store.checkpoint.require();
+    /// Repeats a call that concerns `logs` and holds `bytes` until it is no longer blocked.
+    pub(super) fn enqueue<T: Send + 'static>(
+        &mut self,
+        (logs, bytes): (Vec<LogNumber>, usize),
+        mut call: impl FnMut(&mut Sequencer) -> Step<T> + Send + 'static,
+        reply: Reply<T>,
+    ) {
+        logs.iter()
+            .for_each(|log| *self.busy.entry(*log).or_default() += 1);
+        let (mut reply, bytes) = (Some(reply), bytes + CALL_BYTES);
+        let call = Box::new(move |sequencer: &mut Sequencer| {
+            let step = call(sequencer);
+            match (reply.take_if(|_| !matches!(step, Step::Blocked)), step) {
+                (Some(reply), Step::Done(answer)) => sequencer.answer(reply, answer),
+                (Some(reply), Step::Later(register)) => register(sequencer, reply),
+                _ => return false,
             }
-            self.store.begin_stop();
+            true
+        });
+        self.waiting_bytes += bytes;
+        self.waiting.push_back(Waiting { call, logs, bytes });
+    }
+
+    fn answer<T>(&mut self, reply: Reply<T>, answer: Answer<T>) {
+        let seq = answer.seq();
+        if let Some(waiter) = reply.store(answer) {
+            self.wake_at(seq, waiter);
         }
-        self.store.is_stopped().then(|| {
-            let mut logs = self.store.views().filter(|(id, _)| id.topic == LOGS);
+    }
+
+    /// Wakes a caller once the frame is durable, or never will be.
+    pub(super) fn wake_at(&mut self, seq: Seq, waiter: Waiter) {
+        if seq <= self.storage.durable() || self.storage.fence().is_some() {
+            self.woken.push(waiter);
+        } else {
+            self.sleepers.push((seq, waiter));
+        }
+    }
+
+    /// Leaves it to the caller to wake them, which must not happen under a lock.
+    pub(super) fn take_woken(&mut self, waiters: &mut Vec<Waiter>) {
+        waiters.append(&mut self.woken);
+    }
+
+    /// Answers what the storage has completed.
+    pub(super) fn acknowledge(&mut self) {
+        let (durable, fence) = (self.storage.durable(), self.storage.fence());
+        let due = self
+            .sleepers
+            .extract_if(.., |(seq, _)| *seq <= durable || fence.is_some());
+        self.woken.extend(due.map(|(_, waiter)| waiter));
+        while let Some((id, result)) = self.storage.next_read() {
+            if let Some(finish) = self.reads.remove(&id) {
+                finish(self, result);
+            }
+        }
+        if let Some(reason) = fence {
+            for (_, reply) in std::mem::take(&mut self.followers).into_values().flatten() {
+                self.answer(reply, Answer::at_once(Err(reason.into())));
+            }
+        }
+        if !self.writers.is_empty() && self.has_room() {
+            for reply in std::mem::take(&mut self.writers) {
+                self.answer(reply, Answer::at_once(Ok(())));
+            }
+        }
+    }
+
+    /// Runs the calls that have waited, and the storage's own work.
+    pub(super) fn turn(&mut self) {
+        self.storage.begin_turn();
+        while let Some(mut next) = self.waiting.pop_front() {
+            if !(next.call)(self) {
+                self.waiting.push_front(next);
+                break;
+            }
+            self.waiting_bytes -= next.bytes;
+            for log in next.logs {
+                if let Entry::Occupied(mut count) = self.busy.entry(log) {
+                    *count.get_mut() -= 1;
+                    if *count.get() == 0 {
+                        count.remove();
+                    }
+                }
+            }
+        }
+        if self.waiting.is_empty() {
+            self.waiting.shrink_to(1_024);
+        }
+        self.storage.turn(self.now());
+        self.acknowledge();
+    }
+
+    /// Closes the storage once every call has run. Returns the outcome when it has stopped.
+    pub(super) fn close(&mut self) -> Option<Result<(), EngineError>> {
+        (!self.has_waiting() && self.storage.close(self.now())).then(|| {
+            let is_damaged = self.storage.index().logs().any(|(_, log)| log.is_fenced());
             let fence = self
-                .store
-                .fenced()
-                .or_else(|| logs.find_map(|(_, view)| view.fenced));
+                .storage
+                .fence()
+                .or(is_damaged.then_some(FenceReason::Damaged));
             fence.map_or(Ok(()), |reason| Err(reason.into()))
         })
     }
 
+    fn backlog(&self) -> usize {
+        self.waiting_bytes + self.storage.unsynced_bytes()
+    }
+
     fn has_room(&self) -> bool {
-        self.turn_bytes < TURN_BYTES && self.blocked.len() + self.underway.len() < self.max_calls
+        self.backlog() < self.max_backlog || self.storage.fence().is_some()
     }
 
-    /// Passes the calls that have waited to the store.
-    pub(super) fn dispatch(&mut self, now: Now) {
-        self.handle_events(now);
-        for change in std::mem::take(&mut self.blocked) {
-            self.start(now, Call::Change(change));
-        }
-        while self.has_room()
-            && let Some(call) = self.queues.pop()
-        {
-            self.start(now, call);
-        }
-        self.turn_bytes = 0;
-        if !self.backlog.is_full() {
-            self.callers
-                .extend(self.writers.drain(..).filter_map(|it| it.store(Ok(()))));
-        }
-        wake_all(&mut self.callers);
-    }
-
-    fn start(&mut self, now: Now, call: Call) {
-        self.last_token += 1;
-        match call {
-            Call::Change(change) => self.change(now, change),
-            Call::Query(id, query) => match self.store.view(id) {
-                Some(view) => self.query(now, id, view, query),
-                None => query.fail(EngineError::Deleted(id.index)),
-            },
-        }
-        self.handle_events(now);
-    }
-
-    fn change(&mut self, now: Now, mut change: Change) {
-        if let Some(error) = self.refusal(&change) {
-            return self.fail(change, error);
-        }
-        let before = self.store.commit.taken();
-        let begun = match self.begin(now, &mut change) {
-            Poll::Ready(Ok(Begun::Recorded)) => return self.await_sync(change, before),
-            Poll::Ready(Err(error)) => return self.fail(change, error),
-            begun => begun,
-        };
-        for id in &change.logs {
-            self.queues.update(*id, |queue| queue.is_halted = true);
-        }
-        match begun {
-            Poll::Pending => self.blocked.push(change),
-            Poll::Ready(_) => _ = self.underway.insert(self.last_token, Call::Change(change)),
+    pub(super) fn await_room(&mut self) -> Step<()> {
+        if self.has_room() {
+            done(Ok(()), Seq(0))
+        } else {
+            Step::Later(Box::new(|sequencer, reply| sequencer.writers.push(reply)))
         }
     }
 
-    /// Why the state of its logs rules a change out. A lasting state says more than a cancellation.
-    fn refusal(&mut self, change: &Change) -> Option<EngineError> {
-        if change.kind.is_lookup() {
-            let is_unknown =
-                matches!(change.kind, ChangeKind::List) || self.uncertain.contains(&change.logs[0]);
-            return self.store.fenced().filter(|_| is_unknown).map(EngineError::from);
-        }
-        let cause = self.failures.cancelling(&change.logs, change.stamp);
-        let passes_fence = matches!(change.kind, ChangeKind::Delete | ChangeKind::Convert(_));
-        let state = change.logs.iter().find_map(|id| match self.store.find(*id) {
-            Ok(log) => (self.store.fenced().or(log.fenced.filter(|_| !passes_fence))).map(EngineError::from),
-            Err(_) => Some(EngineError::Deleted(id.index)),
-        });
-        let cause = cause.filter(|_| !Canary::FailureCancelsNothing.is_on());
-        state.or_else(|| Some(EngineError::Cancelled(cause?.to_string())))
+    pub(super) fn stats(&self) -> EngineStats {
+        EngineStats::of(&self.storage.usage(), self.waiting_bytes, self.written)
     }
 
-    fn begin(&mut self, now: Now, change: &mut Change) -> Poll<Result<Begun, EngineError>> {
-        let id = change.logs.first().copied().unwrap_or_default();
-        let (token, out) = (self.last_token, &mut self.out);
-        let log_end = |store: &Store| store.view(id).map(|it| it.log_end);
-        let begun = match change.kind {
-            ChangeKind::Open { creates } => return self.open(now, id, creates, &mut change.ack),
-            ChangeKind::List => {
-                change
-                    .ack
-                    .note_logs(change.logs.iter().filter(|id| self.store.has_partition(**id)));
-                Poll::Ready(Ok(Begun::Recorded))
-            }
-            ChangeKind::Write(ref mut parts) | ChangeKind::Convert(ref mut parts) => {
-                return self.write(now, parts, &mut change.ack);
-            }
-            ChangeKind::Refused(ref mut error) => {
-                return Poll::Ready(Err(std::mem::replace(error, EngineError::Closed)));
-            }
-            ChangeKind::StartEpoch(epoch) if i32::try_from(epoch.0).is_err() => {
-                return Poll::Ready(Err(EngineError::EpochTooLarge));
-            }
-            ChangeKind::StartEpoch(epoch) => self.store.start_epoch(now, id, epoch),
-            ChangeKind::Truncate(offset) => self.store.cut(now, token, id, (offset, false), out),
-            ChangeKind::Trim(offset) if Some(offset) <= log_end(&self.store) => {
-                self.store.trim(now, token, id, offset, out)
-            }
-            ChangeKind::Trim(offset) | ChangeKind::Reset(offset) if offset >= MAX_OFFSET => {
-                return Poll::Ready(Err(EngineError::OffsetTooLarge));
-            }
-            ChangeKind::Trim(offset) | ChangeKind::Reset(offset) => {
-                self.store.cut(now, token, id, (offset, true), out)
-            }
-            ChangeKind::Delete => {
-                self.store.drop_partition(now, token, id, out);
-                Poll::Ready(Ok(Begun::Underway))
-            }
-        };
-        begun.map_err(EngineError::from)
-    }
-
-    /// A new log has no epoch yet, nor has one that an earlier release truncated below the epochs in memory.
-    fn open(
+    /// Appends a small record to the batch of the log's previous ones, unless anything about it needs a closer look.
+    pub(super) fn coalesce(
         &mut self,
         now: Now,
-        id: PartitionId,
-        creates: bool,
-        ack: &mut Ack,
-    ) -> Poll<Result<Begun, EngineError>> {
-        if !self.store.has_partition(id) {
-            if !creates && let Ack::Found(_, log) = ack {
-                *log = None;
-                return Poll::Ready(Ok(Begun::Recorded));
-            }
-            ready!(self.store.await_room_for_log(now))?;
-        }
-        self.store.create(id, "log", self.settings.clone());
-        if self.store.find(id).is_ok_and(|log| !log.epochs.is_empty()) {
-            return Poll::Ready(Ok(Begun::Recorded));
-        }
-        let Ok(last) = self.store.last_record_epoch(id) else {
-            self.store
-                .read_epochs(now, self.last_token, id, EpochOf::LastRecord, &mut self.out);
-            return Poll::Ready(Ok(Begun::Underway));
-        };
-        self.store
-            .start_epoch(now, id, last.unwrap_or_default())
-            .map_err(EngineError::from)
-    }
-
-    fn write(&mut self, now: Now, parts: &mut [Part], ack: &mut Ack) -> Poll<Result<Begun, EngineError>> {
-        let records: usize = parts.iter().map(Part::records).sum();
-        let bytes: usize = parts.iter().map(Part::bytes).sum();
-        ready!(self.store.write(now, parts, &mut self.out))?;
-        ack.note_offsets(parts);
-        self.turn_bytes += bytes;
-        self.written = (self.written.0 + records as u64, self.written.1 + bytes as u64);
-        Poll::Ready(Ok(Begun::Recorded))
-    }
-
-    /// The change's records, if it has any, follow the sequence number `before`.
-    fn await_sync(&mut self, change: Change, before: u64) {
-        let Change {
-            mut logs, kind, ack, ..
-        } = change;
-        self.resume(&logs);
-        if !kind.is_visible_early() && self.store.is_holding(logs[0]) {
-            let end = self.store.view(logs[0]).map(|it| it.log_end).unwrap_or_default();
-            return self
-                .queues
-                .update(logs[0], |queue| queue.held.push_back((end, ack)));
-        }
-        if !kind.is_visible_early() || self.store.commit.taken() == before {
-            logs.clear();
-        }
-        for id in &logs {
-            self.queues.update(*id, |queue| queue.unsynced += 1);
-        }
-        let seq = match kind {
-            // It has added no record, and may be for the reads of a store that has failed.
-            ChangeKind::Open { .. } if self.store.fenced().is_some() => 0,
-            _ if Canary::EmbeddedAckBeforeSync.is_on() => 0,
-            _ => self.store.commit.taken(),
-        };
-        self.unsynced.push_back(Unsynced { seq, ack, logs });
-    }
-
-    fn resume(&mut self, logs: &[PartitionId]) {
-        for id in logs {
-            self.queues.update_existing(*id, |queue| queue.is_halted = false);
-        }
-    }
-
-    /// Fails a change, and has the later ones of its logs fail too.
-    fn fail(&mut self, change: Change, error: EngineError) {
-        self.resume(&change.logs);
-        if change.kind.is_lookup() {
-            return change.ack.fail(error, Notice::default());
-        }
-        let cause = match &error {
-            EngineError::Cancelled(cause) => Arc::from(&**cause),
-            own => Arc::from(own.to_string()),
-        };
-        self.failures.sweep(change.stamp, |id| self.queues.is_busy(id));
-        change.ack.fail(error, self.failures.add(&change.logs, &cause));
-    }
-
-    /// The fence of a log whose offsets, epochs and value may not be the durable ones.
-    fn doubt(&self, id: PartitionId, view: PartitionView) -> Option<FenceReason> {
-        let is_damaged = |log: &Log| log.fenced == Some(FenceReason::Damaged);
-        view.fenced
-            .filter(|_| self.uncertain.contains(&id) || self.store.find(id).is_ok_and(is_damaged))
-    }
-
-    fn query(&mut self, now: Now, id: PartitionId, view: PartitionView, query: Query) {
-        let token = self.last_token;
-        let end = |scope| match scope {
-            Scope::Durable => view.durable_end,
-            Scope::Pending => view.log_end,
-        };
-        let finds_records = matches!(&query, Query::Read(span, _) if span.offsets.start < end(span.scope));
-        if let Some(reason) = self.doubt(id, view).filter(|_| !finds_records) {
-            return query.fail(reason.into());
-        }
-        match query {
-            Query::WaitFor(offset, reply) => return self.wait_for(id, view, offset, reply),
-            Query::Value(reply) => {
-                let value = self.store.find(id).ok().and_then(|log| log.value.as_deref());
-                let fence = self.store.fenced().map(EngineError::from);
-                let is_lost = value.is_none() && self.store.has_partition(upgrade::value_of(id));
-                let error = fence.or(is_lost.then_some(EngineError::ValueLost(id.index)));
-                return reply.send(error.map_or(Ok(value.map(<[u8]>::to_vec)), Err));
-            }
-            Query::Status(scope, reply) => {
-                return reply.send(Ok(LogStatus {
-                    start: view.log_start,
-                    end: end(scope),
-                    epoch: view.epoch,
-                    bytes: self.store.bytes_between(id, view.log_start, end(scope)),
-                }));
-            }
-            Query::EpochEnd(epoch, reply) => {
-                if let Ok(found) = self.store.end_offset_for(id, epoch) {
-                    let within = |end: Offset| end.min(view.durable_end).max(view.log_start);
-                    return reply.send(Ok(found.map(|(epoch, end)| (epoch, within(end)))));
-                }
-                self.store
-                    .read_epochs(now, token, id, EpochOf::End(epoch), &mut self.out);
-                self.underway
-                    .insert(token, Call::Query(id, Query::EpochEnd(epoch, reply)));
-            }
-            Query::Read(ref span, _) => {
-                self.read(now, id, span, end(span.scope));
-                self.underway.insert(token, Call::Query(id, query));
-            }
-        }
-        self.queues.update(id, |queue| queue.reads += 1);
-    }
-
-    fn wait_for(&mut self, id: PartitionId, view: PartitionView, offset: Offset, reply: Reply<()>) {
-        let is_durable = self.queues.update_existing(id, |it| it.unsynced == 0) != Some(false);
-        if view.durable_end > offset && is_durable {
-            return reply.send(Ok(()));
-        }
-        if let Some(reason) = view.fenced {
-            return reply.send(Err(reason.into()));
-        }
-        self.queues.update(id, |queue| {
-            if queue.waiters.len() == queue.waiters.capacity() {
-                queue.waiters.retain(|(_, reply)| !reply.is_abandoned());
-            }
-            queue.waiters.push((offset, reply));
-        });
-    }
-
-    fn read(&mut self, now: Now, id: PartitionId, span: &Span, limit: Offset) {
-        // The store serves no batch that crosses its limit, so only the size keeps a read near its range.
-        let (from, to) = (span.offsets.start, span.offsets.end.max(span.offsets.start));
-        let max_bytes = if to < limit {
-            (span.max_bytes).min(2 * self.store.bytes_between(id, from, to) as usize + BLOCK)
-        } else {
-            span.max_bytes
-        };
-        let request = ReadRequest {
-            token: self.last_token,
-            partition: id,
-            offset: from,
-            limit,
-            max_bytes,
-        };
-        if span.is_one_record() {
-            self.store.read_record(now, request, &mut self.out);
-        } else {
-            self.store.read(now, request, &mut self.out);
-        }
-    }
-
-    fn handle_events(&mut self, now: Now) {
-        self.acknowledge_durable();
-        while !self.out.events.is_empty() {
-            for event in std::mem::take(&mut self.out.events) {
-                self.handle(now, event);
-            }
-        }
-    }
-
-    fn acknowledge_durable(&mut self) {
-        let durable = self.store.commit.durable_seq();
-        while self.unsynced.front().is_some_and(|it| it.seq <= durable)
-            && let Some(Unsynced { ack, logs, .. }) = self.unsynced.pop_front()
+        log: LogNumber,
+        record: NewRecord<'_>,
+    ) -> Option<Answer<Offset>> {
+        let is_followed = !self.followers.is_empty() && self.followers.contains_key(&log);
+        if is_followed
+            || self.has_waiting()
+            || self.failures.has(log)
+            || self.storage.fence().is_some()
+            || self.is_saturated()
         {
-            for id in logs {
-                let end = self.store.view(id).map(|it| it.durable_end);
-                self.queues.update(id, |queue| {
-                    queue.unsynced -= 1;
-                    end.filter(|_| queue.unsynced == 0)
-                        .into_iter()
-                        .for_each(|end| queue.pass_waiters(end));
-                });
+            return None;
+        }
+        let (offset, seq) = self.coalescer.append(now, log, record, &mut self.storage)?;
+        self.written = (
+            self.written.0 + 1,
+            self.written.1 + record.value.map_or(0, |it| it.len() as u64),
+        );
+        Some(Answer::new(Ok(offset), seq))
+    }
+
+    /// Ends the batch of [`Sequencer::coalesce`]. It must come before any other call, and before a frame is taken.
+    pub(super) fn end_batch(&mut self) {
+        self.coalescer.flush(&mut self.storage);
+    }
+
+    fn is_saturated(&self) -> bool {
+        self.storage.unsynced_bytes() >= UNSYNCED_BYTES.min(self.max_backlog)
+    }
+
+    /// Applies and empties a change, unless it is blocked. One that its handle has `refused` fails in its turn, so that it cancels
+    /// the later ones.
+    pub(super) fn change<T: Default>(
+        &mut self,
+        now: Now,
+        (change, refused): (&mut Change, &mut Option<Box<EngineError>>),
+        stamp: Stamp,
+        on_append: fn(&mut T, Offset),
+    ) -> Step<T> {
+        let cause = self.failures.cancelling(change.logs(), stamp);
+        let cause = cause.filter(|_| !Canary::FailureCancelsNothing.is_on());
+        let result = match cause
+            .map(EngineError::Cancelled)
+            .or_else(|| refused.take().map(|it| *it))
+        {
+            // A lasting state says more.
+            Some(error) => Poll::Ready(Err(self.lasting_refusal(change).unwrap_or(error))),
+            None => self.apply(now, change, on_append),
+        };
+        match result {
+            Poll::Pending => Step::Blocked,
+            Poll::Ready(Ok(value)) if Canary::EmbeddedAckBeforeSync.is_on() => done(Ok(value), Seq(0)),
+            Poll::Ready(Ok(value)) => done(Ok(value), self.storage.last_seq()),
+            Poll::Ready(Err(error)) => {
+                self.failures.sweep(stamp, |log| self.busy.contains_key(&log));
+                let notice = self.failures.add(change.logs(), &error.cause());
+                let seq =
+                    if matches!(error, EngineError::Deleted(_)) { self.last_deletion() } else { Seq(0) };
+                Step::Done(Answer::new(Err(error), seq).with_notice(notice))
             }
-            self.succeed(ack);
         }
     }
 
-    fn succeed(&mut self, ack: Ack) {
-        self.acknowledged += 1;
-        self.callers.extend(ack.succeed());
+    fn lasting_refusal(&self, change: &Change) -> Option<EngineError> {
+        let fence = self.storage.fence().map(EngineError::from);
+        fence.or_else(|| change.lasting_refusal(self.storage.index()))
     }
 
-    fn handle(&mut self, now: Now, event: StoreEvent) {
-        match event {
-            StoreEvent::Durable { partition, end } => self.became_durable(partition, end),
-            StoreEvent::Read { token, result, .. } => {
-                if let Some(Call::Query(id, Query::Read(span, reply))) = self.end_call(token) {
-                    let fetched = result.map(|read| Fetched::new(span.offsets, read));
-                    reply.send(fetched.map_err(|error| self.read_error(id, error)));
+    fn last_deletion(&self) -> Seq {
+        self.storage.index().last_deletion()
+    }
+
+    fn apply<T: Default>(
+        &mut self,
+        now: Now,
+        change: &mut Change,
+        on_append: fn(&mut T, Offset),
+    ) -> Poll<Result<T, EngineError>> {
+        if let Some(reason) = self.storage.fence() {
+            return Poll::Ready(Err(reason.into()));
+        }
+        let demand = change.check(self.storage.index())?;
+        if self.is_saturated() {
+            return Poll::Pending;
+        }
+        let has_data = change.sizes().next().is_some();
+        std::task::ready!(self.storage.admit(now, demand)).map_err(|error| lack_of_space(error, has_data))?;
+        for bytes in change.sizes() {
+            self.written = (self.written.0 + 1, self.written.1 + bytes as u64);
+        }
+        let followed = (!self.followers.is_empty()).then(|| Vec::from_iter(change.logs()));
+        let mut value = T::default();
+        std::mem::take(change).apply(&mut self.storage, |offset| on_append(&mut value, offset));
+        followed
+            .into_iter()
+            .flatten()
+            .for_each(|log| self.pass_followers(log));
+        Poll::Ready(Ok(value))
+    }
+
+    fn pass_followers(&mut self, log: LogNumber) {
+        let Entry::Occupied(mut followers) = self.followers.entry(log) else {
+            return;
+        };
+        let end = self.storage.index().log(log).map(|it| it.bounds().end);
+        let passed = followers
+            .get_mut()
+            .extract_if(.., |(offset, _)| end.is_none_or(|end| *offset < end));
+        let passed = Vec::from_iter(passed);
+        if followers.get().is_empty() {
+            followers.remove();
+        }
+        for (_, reply) in passed {
+            let result = end.map(drop).ok_or(EngineError::Deleted(log.0));
+            self.answer(reply, Answer::new(result, self.storage.last_seq()));
+        }
+    }
+
+    /// Whether the log exists. With `creates`, it does afterwards.
+    pub(super) fn open(
+        &mut self,
+        number: LogNumber,
+        creates: bool,
+    ) -> Poll<(Result<bool, EngineError>, Seq)> {
+        Poll::Ready(match self.storage.index().log(number) {
+            Some(log) => (Ok(true), log.settled()),
+            None if !creates => (Ok(false), self.last_deletion()),
+            None => {
+                let change = &mut Change::of(number, Operation::Edit(Edit::Create));
+                match std::task::ready!(self.apply(self.now(), change, |(), _| ())) {
+                    Ok(()) => (Ok(true), self.storage.last_seq()),
+                    Err(error) => (Err(error), Seq(0)),
                 }
             }
-            StoreEvent::EpochsRead { token, result, .. } => match (self.end_call(token), result) {
-                (Some(Call::Change(change)), Err(error)) => self.fail(change, error.into()),
-                (Some(Call::Query(_, query)), Err(error)) => query.fail(error.into()),
-                (Some(call), Ok(())) => self.start(now, call),
-                (None, _) => {}
-            },
-            StoreEvent::Done { token, result, .. } => match (self.end_call(token), result) {
-                (Some(Call::Change(change)), Ok(())) => self.end_change(change),
-                (Some(Call::Change(change)), Err(CommandError::Busy)) => self.blocked.push(change),
-                (Some(Call::Change(change)), Err(error)) => {
-                    self.uncertain.extend(self.store.fenced().map(|_| change.logs[0]));
-                    self.fail(change, error.into());
-                }
-                (Some(Call::Query(..)) | None, _) => {}
-            },
-            StoreEvent::PartitionFenced { partition, reason } => {
-                self.queues
-                    .update_existing(partition, |queue| queue.fail_waiters(|| reason.into()));
-            }
-            StoreEvent::ShardFenced { reason } => self.fail_unsynced(reason),
-            _ => {}
+        })
+    }
+
+    pub(super) fn list(&mut self) -> Step<Vec<u32>> {
+        let index = self.storage.index();
+        let mut numbers = Vec::from_iter(index.logs().map(|(number, _)| number.0));
+        numbers.sort_unstable();
+        let seq = index
+            .logs()
+            .map(|(_, log)| log.settled())
+            .fold(self.last_deletion(), Seq::max);
+        done(self.storage.fence().map_or(Ok(numbers), |it| Err(it.into())), seq)
+    }
+
+    /// Answers from a log that can tell its bounds, with its end in this scope.
+    fn query<T>(
+        &self,
+        number: LogNumber,
+        scope: Scope,
+        answer: impl FnOnce(&Log, Offset) -> Result<T, EngineError>,
+    ) -> Step<T> {
+        let Some(log) = self.storage.index().log(number) else {
+            return done(Err(EngineError::Deleted(number.0)), self.last_deletion());
+        };
+        let result = if log.is_fenced() {
+            Err(FenceReason::Damaged.into())
+        } else {
+            answer(log, self.end_of(log, scope))
+        };
+        let is_due = scope == Scope::Durable || self.storage.fence().is_some();
+        done(result, if is_due { log.settled() } else { Seq(0) })
+    }
+
+    fn end_of(&self, log: &Log, scope: Scope) -> Offset {
+        match scope {
+            Scope::Durable => log.durable_end(self.storage.durable()),
+            Scope::Pending => log.bounds().end,
         }
     }
 
-    /// The fence for missing files says what to do about them.
-    fn read_error(&self, id: PartitionId, error: ReadError) -> EngineError {
-        match (error, self.store.view(id).and_then(|it| it.fenced)) {
-            (ReadError::Disk(DiskError::NotFound), Some(reason @ FenceReason::FilesMissing)) => reason.into(),
-            (error, _) => error.into(),
-        }
+    pub(super) fn status(&self, number: LogNumber, scope: Scope) -> Step<LogStatus> {
+        self.query(number, scope, |log, end| {
+            Ok(LogStatus {
+                start: log.bounds().start,
+                end,
+                epoch: log.bounds().epoch(),
+                bytes: log.bytes_below(end),
+            })
+        })
     }
 
-    fn end_call(&mut self, token: u64) -> Option<Call> {
-        let call = self.underway.remove(&token)?;
-        if let Call::Query(id, _) = call {
-            self.queues.update(id, |queue| queue.reads -= 1);
-        }
-        Some(call)
+    pub(super) fn epoch_end(
+        &self,
+        number: LogNumber,
+        epoch: LeaderEpoch,
+    ) -> Step<Option<(LeaderEpoch, Offset)>> {
+        self.query(number, Scope::Durable, |log, end| {
+            Ok(log
+                .bounds()
+                .epoch_end(epoch)
+                .map(|(epoch, it)| (epoch, it.min(end))))
+        })
     }
 
-    fn became_durable(&mut self, id: PartitionId, end: Offset) {
-        let durable = self.queues.update_existing(id, |queue| {
-            queue.pass_waiters(end);
-            let count = queue.held.partition_point(|(held, _)| *held <= end);
-            queue.held.drain(..count).collect::<Vec<_>>()
-        });
-        for (_, ack) in durable.into_iter().flatten() {
-            self.succeed(ack);
-        }
-    }
-
-    /// A truncation or a deletion is durable.
-    fn end_change(&mut self, change: Change) {
-        let id = change.logs[0];
-        let end = self.store.view(id).map(|it| it.durable_end);
-        self.queues.update(id, |queue| {
-            queue.is_halted = false;
-            match end {
-                Some(end) => queue.pass_waiters(end),
-                None => queue.fail_waiters(|| EngineError::Deleted(id.index)),
-            }
-        });
-        self.succeed(change.ack);
-    }
-
-    fn fail_unsynced(&mut self, reason: FenceReason) {
-        for Unsynced { ack, logs, .. } in std::mem::take(&mut self.unsynced) {
-            self.uncertain.extend(logs);
-            ack.fail(reason.into(), Notice::default());
-        }
-        for id in self.queues.logs() {
-            self.queues.update(id, |queue| {
-                queue.unsynced = 0;
-                queue
-                    .held
-                    .drain(..)
-                    .for_each(|(_, ack)| ack.fail(reason.into(), Notice::default()));
-                queue.fail_waiters(|| reason.into());
+    pub(super) fn value(&mut self, number: LogNumber) -> Step<Option<Vec<u8>>> {
+        let fence = self.storage.fence();
+        let log = self.storage.index().log(number);
+        let Some(seq) = log
+            .filter(|it| it.value().is_none() && !it.is_fenced() && fence.is_none())
+            .map(Log::settled)
+        else {
+            return self.query(number, Scope::Durable, |log, _| match fence {
+                Some(reason) => Err(reason.into()),
+                None => Ok(log.value().flatten().map(<[u8]>::to_vec)),
             });
+        };
+        let (digest, outcome) = self.storage.read_value(number);
+        self.after_read(outcome, seq, move |sequencer, result| {
+            let fetched = match result {
+                Err(ReadError::Damaged { .. }) => return Err(EngineError::ValueLost(number.0)),
+                result => Fetched::new(Offset(0), result?),
+            };
+            let record = fetched.records().next().transpose()?;
+            let value = record.and_then(|it| it.value).unwrap_or_default();
+            sequencer.storage.keep_value(number, digest, value);
+            Ok(Some(value.to_vec()))
+        })
+    }
+
+    pub(super) fn wait_for(&mut self, number: LogNumber, offset: Offset) -> Step<()> {
+        let log = self.storage.index().log(number).filter(|it| !it.is_fenced());
+        match (log, self.storage.fence()) {
+            (Some(log), _) if offset >= self.end_of(log, Scope::Durable) && offset < log.bounds().end => {
+                done(Ok(()), log.changed())
+            }
+            (Some(log), Some(reason)) if offset >= log.bounds().end => done(Err(reason.into()), Seq(0)),
+            (Some(log), None) if offset >= log.bounds().end => {
+                Step::Later(Box::new(move |sequencer, reply| {
+                    let followers = sequencer.followers.entry(number).or_default();
+                    if followers.len() == followers.capacity() {
+                        followers.retain(|(_, reply)| !reply.is_abandoned());
+                    }
+                    followers.push((offset, reply));
+                }))
+            }
+            _ => self.query(number, Scope::Durable, |_, _| Ok(())),
         }
+    }
+
+    pub(super) fn read(
+        &mut self,
+        number: LogNumber,
+        scope: Scope,
+        offsets: &Range<Offset>,
+        max_bytes: usize,
+    ) -> Step<Fetched> {
+        let from = offsets.start;
+        let found = self.storage.index().log(number).and_then(|log| {
+            let wanted = from..offsets.end.min(self.end_of(log, scope));
+            // After a fence, records are served even if a change of their log has an unknown outcome.
+            let waits = scope == Scope::Durable && self.storage.fence().is_none();
+            (from >= log.bounds().start && !wanted.is_empty())
+                .then(|| (wanted, if waits { log.settled() } else { Seq(0) }))
+        });
+        let Some((wanted, seq)) = found else {
+            return self.query(number, scope, |log, _| {
+                let (log_start, log_end) = (log.bounds().start, log.bounds().end);
+                if (log_start..=log_end).contains(&from) {
+                    Ok(Fetched::new(from, Records::new()))
+                } else {
+                    Err(ReadError::OutOfRange { log_start, log_end }.into())
+                }
+            });
+        };
+        let outcome = self.storage.read(|| (self.clock)(), number, wanted, max_bytes);
+        self.after_read(outcome, seq, move |_, result| Ok(Fetched::new(from, result?)))
+    }
+
+    fn after_read<T: Send + 'static>(
+        &mut self,
+        outcome: Outcome,
+        seq: Seq,
+        finish: impl FnOnce(&mut Sequencer, Result<Records, ReadError>) -> Result<T, EngineError> + Send + 'static,
+    ) -> Step<T> {
+        let id = match outcome {
+            Outcome::Now(result) => return done(finish(self, result), seq),
+            Outcome::Later(id) => id,
+        };
+        Step::Later(Box::new(move |sequencer, reply| {
+            let answer: Finish = Box::new(move |sequencer, result| {
+                let answer = Answer::new(finish(sequencer, result), seq);
+                sequencer.answer(reply, answer);
+            });
+            sequencer.reads.insert(id, answer);
+        }))
+    }
+}
+
+fn lack_of_space(error: DiskError, has_data: bool) -> EngineError {
+    match error {
+        _ if has_data => AppendError::of_allocation(error).into(),
+        DiskError::NoSpace => CommandError::NoSpace.into(),
+        _ => CommandError::Disk(error).into(),
     }
 }

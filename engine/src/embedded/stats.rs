@@ -1,7 +1,6 @@
 //! What an engine reports about itself.
 
-use super::backlog::Backlog;
-use crate::store::Store;
+use super::storage::Usage;
 
 /// The counters of an [`Engine`](super::Engine) since it was opened, and its current sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,9 +12,9 @@ pub struct EngineStats {
     pub appended_bytes: u64,
     /// Synced writes to the journal. Concurrent appends share one.
     pub journal_writes: u64,
-    /// Bytes written to the journal and to the logs' files.
+    /// Bytes written to the disk.
     pub written_bytes: u64,
-    /// Bytes read from the logs' files.
+    /// Bytes read from the disk.
     pub read_bytes: u64,
     /// Memory of the appends that wait for room.
     pub queued_bytes: u64,
@@ -26,17 +25,16 @@ pub struct EngineStats {
 }
 
 impl EngineStats {
-    pub(super) fn of(store: &Store, backlog: &Backlog, (batches, bytes): (u64, u64)) -> EngineStats {
-        let (stats, journal) = (store.stats(), store.commit_stats());
+    pub(super) fn of(usage: &Usage, queued_bytes: usize, (batches, bytes): (u64, u64)) -> EngineStats {
         EngineStats {
             appended_batches: batches,
             appended_bytes: bytes,
-            journal_writes: journal.frames,
-            written_bytes: journal.bytes + stats.written_back_bytes + stats.extent_bytes,
-            read_bytes: stats.read_bytes,
-            queued_bytes: backlog.bytes() as u64,
-            memory_bytes: store.gauges().memory_bytes,
-            open_files: store.files_in_use(),
+            journal_writes: usage.journal.frames,
+            written_bytes: usage.written_bytes,
+            read_bytes: usage.read_bytes,
+            queued_bytes: queued_bytes as u64,
+            memory_bytes: usage.memory_bytes as u64,
+            open_files: usage.open_files,
         }
     }
 }

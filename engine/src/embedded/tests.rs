@@ -3,10 +3,12 @@
 mod files;
 mod journal_damage;
 mod model;
+mod node;
 mod simulated;
-mod small_logs;
+mod space;
 mod states;
 mod swarm;
+mod upgrade;
 
 use std::assert_matches;
 use std::pin::Pin;
@@ -104,7 +106,7 @@ fn changes_apply_in_call_order_and_survive_a_restart() {
 }
 
 #[test]
-fn epochs_beyond_the_table_are_read_from_disk() {
+fn hundreds_of_epochs_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (engine, log) = open(&dir);
     (1..300).for_each(|epoch| drop((log.append([0; 20_000]), log.start_epoch(LeaderEpoch(epoch)))));
@@ -282,34 +284,10 @@ fn errors_name_the_librarys_options() {
 #[test]
 fn a_close_unlocks_the_directory_although_a_child_shares_the_lock() {
     let dir = tempfile::tempdir().unwrap();
-    let lock = driver::lock(dir.path()).unwrap();
+    let lock = directory::lock(dir.path()).unwrap();
     let _inherited = lock.0.try_clone().unwrap();
     drop(lock);
-    driver::lock(dir.path()).unwrap();
-}
-
-#[test]
-fn a_backups_link_to_a_trimmed_file_is_never_overwritten() {
-    let dir = tempfile::tempdir().unwrap();
-    let (_engine, log) = open(&dir);
-    let write = |count| {
-        for _ in 0..count {
-            let offset = log.append([1; 40_000]).wait().unwrap();
-            log.trim(Offset(offset.0.saturating_sub(60))).wait().unwrap();
-        }
-    };
-    write(60);
-    let files = std::fs::read_dir(dir.path().join("logs"))
-        .unwrap()
-        .next()
-        .unwrap()
-        .unwrap()
-        .path();
-    let backup = dir.path().join("backup");
-    std::fs::hard_link(files.join(format!("{:020}.log", 0)), &backup).unwrap();
-    write(300);
-    let first = crate::formats::batch::peek(&std::fs::read(&backup).unwrap()).unwrap();
-    assert_eq!(first.base_offset, Offset(0));
+    directory::lock(dir.path()).unwrap();
 }
 
 #[test]
@@ -394,7 +372,7 @@ fn a_failure_cancels_the_later_changes_of_its_logs_until_the_program_knows_of_it
     let (write, later) = (engine.write(write), other.set_value("gap"));
     third.append("unaffected").wait().and(first.wait()).unwrap();
     let error = later.wait().unwrap_err();
-    assert_matches!(&error, EngineError::Cancelled(cause) if cause.contains("journal_bytes"));
+    assert_matches!(&error, EngineError::Cancelled(cause) if matches!(**cause, EngineError::Append(AppendError::TooLarge { .. })));
     assert_eq!(other.append("b").wait().unwrap(), Offset(0));
     assert_matches!(log.append("gap").wait(), Err(EngineError::Cancelled(_)));
     assert_eq!(log.append("b").wait().unwrap(), Offset(1));
@@ -450,53 +428,7 @@ fn a_wait_can_time_out_and_a_lookup_creates_nothing() {
 }
 
 #[test]
-fn the_values_and_an_interrupted_truncation_of_an_earlier_release_are_converted() {
-    // Before the truncation's second step, after it, and after the third.
-    for (end, appended) in [(3, 0), (0, 0), (0, 2)] {
-        let dir = tempfile::tempdir().unwrap();
-        let (engine, log) = open(&dir);
-        let old = |topic, index| {
-            LogHandle::open(PartitionId { topic, index }, &engine.commands)
-                .wait()
-                .unwrap()
-        };
-        let record = |key, value| NewRecord {
-            key,
-            value: Some(value),
-            ..NewRecord::default()
-        };
-        let saved = [
-            record(Some(&[0; 8]), &[0, 0, 0, 4]),
-            record(None, b"a"),
-            record(None, b"b"),
-        ];
-        drop(old(upgrade::REWRITES, 7).append_batch(Batch::new(saved).unwrap()));
-        let (value, orphan) = (old(upgrade::VALUES, 7), old(upgrade::VALUES, 8));
-        drop((
-            value.append("first"),
-            value.append("last"),
-            orphan.append("of a deleted log"),
-        ));
-        drop((
-            log.start_epoch(LeaderEpoch(4)),
-            log.append_batch(batch(&["a", "b", "c"])),
-        ));
-        drop(log.truncate(Offset(end)));
-        ["a", "b"][..appended].iter().for_each(|it| drop(log.append(it)));
-        engine.close().unwrap();
-        for last in ["last", "newer"] {
-            let (engine, log) = open(&dir);
-            assert_eq!(values(&log), [b"a", b"b"]);
-            assert_eq!(log.status().wait().unwrap().epoch, LeaderEpoch(4));
-            assert_eq!(log.value().wait().unwrap(), Some(last.into()));
-            assert_eq!(engine.log(8).wait().unwrap().value().wait().unwrap(), None);
-            log.set_value("newer").wait().unwrap();
-        }
-    }
-}
-
-#[test]
-fn a_lost_journal_is_refused_although_no_log_has_files() {
+fn a_lost_journal_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (engine, log) = open(&dir);
     log.append("kept").wait().unwrap();
@@ -505,7 +437,6 @@ fn a_lost_journal_is_refused_although_no_log_has_files() {
     std::fs::rename(&journal, &aside).unwrap();
     let error = Engine::open_with(&dir, small()).err().unwrap().to_string();
     assert!(error.contains("Put back"), "{error}");
-    std::fs::remove_dir_all(&journal).unwrap();
     std::fs::rename(&aside, &journal).unwrap();
     assert_eq!(values(&open(&dir).1), [b"kept"]);
 }
@@ -529,33 +460,15 @@ fn a_write_with_a_log_of_another_engine_leaves_no_gap() {
 }
 
 #[test]
-fn a_damaged_value_of_an_earlier_release_affects_only_its_log() {
+fn a_lone_writer_that_stops_waiting_still_gets_its_change_written() {
     let dir = tempfile::tempdir().unwrap();
     let (engine, log) = open(&dir);
-    let id = PartitionId {
-        topic: upgrade::VALUES,
-        index: 7,
-    };
-    let old = LogHandle::open(id, &engine.commands).wait().unwrap();
-    drop((log.append("record"), old.append([7; 100_000])));
-    // After a deletion, a close leaves no copy in the journal.
-    let deleted = engine.log(8).wait().unwrap();
-    drop((deleted.append("gone"), deleted.delete()));
-    engine.close().unwrap();
-    let file = dir.path().join(format!("logs/{}/{:020}.log", id.dir_name(), 0));
-    let mut bytes = std::fs::read(&file).unwrap();
-    bytes[5_000] ^= 1;
-    std::fs::write(&file, bytes).unwrap();
-    for _ in 0..2 {
-        let (_engine, log) = open(&dir);
-        assert_eq!(values(&log), [b"record"]);
-        assert_matches!(log.value().wait(), Err(EngineError::ValueLost(7)));
+    (0..2_000).for_each(|_| _ = log.append("waited for").wait().unwrap());
+    drop(log.append("not waited for"));
+    // This asks without waiting for the frame.
+    while log.status().wait().unwrap().end < Offset(2_001) {
+        std::thread::yield_now();
     }
-    open(&dir).1.set_value("new").wait().unwrap();
-    let (engine, log) = open(&dir);
-    assert_eq!(log.value().wait().unwrap(), Some("new".into()));
-    let left = engine
-        .commands
-        .call(|reply| driver::Command::List(upgrade::VALUES, reply));
-    assert_eq!(left.wait().unwrap(), [0; 0]);
+    drop(engine);
+    assert_eq!(values(&open(&dir).1).len(), 2_001);
 }

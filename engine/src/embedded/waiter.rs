@@ -17,7 +17,7 @@ const WORDS: usize = 32;
 static FUTEXES: [AtomicU32; WORDS] = [const { AtomicU32::new(0) }; WORDS];
 
 /// Where a thread sleeps. Threads that share a seat wake each other needlessly, which is harmless.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Seat {
     word: usize,
     bit: u32,

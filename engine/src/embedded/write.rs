@@ -1,42 +1,45 @@
-//! A change of several logs, and the checks that a write gets on the caller's thread.
+//! A change of several logs.
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
 use smallvec::SmallVec;
 
-use super::driver::Commands;
-use super::operation::{Ack, ChangeKind};
+use super::change::{Change, Operation};
+use super::sequencer::{Order, Step};
+use super::shared::Shared;
+use super::storage::Edit;
 use super::{Batch, EngineError, LogHandle, Pending};
 use crate::error::AppendError;
-use crate::journal::MAX_RECORDS;
-use crate::store::write::{Append, Part, RECORD_BYTES};
-use crate::types::{Offset, PartitionId};
+use crate::types::{LeaderEpoch, Offset};
 
-/// Appends and values for any logs of one engine. [`Engine::write`](super::Engine::write) makes all of them durable with one
-/// sync, or none of them.
+/// What each operation counts against the limit of a write, besides its batch or value.
+const OPERATION_BYTES: usize = 72;
+const MAX_OPERATIONS: usize = 16_384;
+
+/// Changes of any logs of one engine. [`Engine::write`](super::Engine::write) applies them in their order, and makes all of them
+/// durable with one sync, or none of them.
 ///
 /// ```
-/// use ringfence_engine::{Batch, Engine, Offset, WriteBatch};
+/// use ringfence_engine::{Batch, Engine, LeaderEpoch, Offset, WriteBatch};
 ///
 /// # let dir = tempfile::tempdir()?;
 /// let engine = Engine::open(&dir)?;
-/// let (from, to) = (engine.log(1).wait()?, engine.log(2).wait()?);
-/// let mut transfer = WriteBatch::new();
-/// transfer.append(&from, Batch::of_values([&b"-10"[..]])?).set_value(&from, "90");
-/// transfer.append(&to, Batch::of_values([&b"+10"[..]])?).set_value(&to, "10");
-/// assert_eq!(engine.write(transfer).wait()?, [Offset(0), Offset(0)]);
+/// let (log, other) = (engine.log(1).wait()?, engine.log(2).wait()?);
+/// log.append_batch(Batch::of_values([&b"agreed"[..], b"diverged"])?).wait()?;
+///
+/// // A follower replaces the end of its log, and stores its vote.
+/// let mut write = WriteBatch::new();
+/// write.truncate(&log, Offset(1)).start_epoch(&log, LeaderEpoch(7));
+/// write.append(&log, Batch::of_values([&b"the leader's"[..]])?).set_value(&log, "vote");
+/// write.delete(&other);
+/// assert_eq!(engine.write(write).wait()?, [Offset(1)]);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug, Default)]
 pub struct WriteBatch {
-    parts: SmallVec<Part, 1>,
-    /// Of each part, by its position in `engines` and its log.
-    positions: HashMap<(usize, PartitionId), usize>,
-    /// Each append's part, and its position there.
-    appends: Vec<(usize, usize)>,
-    /// The engines that its handles belong to.
-    engines: SmallVec<Arc<Commands>, 1>,
+    /// The operations of each engine that its handles belong to.
+    changes: SmallVec<(Arc<Shared>, Change), 1>,
+    refused: Option<EngineError>,
 }
 
 impl WriteBatch {
@@ -48,74 +51,79 @@ impl WriteBatch {
 
     /// Adds an append, like [`LogHandle::append_batch`].
     pub fn append(&mut self, log: &LogHandle, batch: Batch) -> &mut WriteBatch {
-        self.add(log, batch, None)
+        self.add(log, Operation::Append(batch.0.bytes, None))
     }
 
     /// Adds an append that fails the write unless its first record gets `offset`.
     pub fn append_at(&mut self, log: &LogHandle, offset: Offset, batch: Batch) -> &mut WriteBatch {
-        self.add(log, batch, Some(offset))
+        self.add(log, Operation::Append(batch.0.bytes, Some(offset)))
     }
 
     /// Adds a value, like [`LogHandle::set_value`].
     pub fn set_value(&mut self, log: &LogHandle, value: impl AsRef<[u8]>) -> &mut WriteBatch {
-        let part = self.part_of(log);
-        self.parts[part].value = Some(value.as_ref().into());
-        self
+        let operation = Operation::set_value(value.as_ref()).map_err(|error| self.refused = Some(error));
+        self.add(log, operation.unwrap_or_else(|()| Operation::placeholder()))
     }
 
-    fn add(&mut self, log: &LogHandle, batch: Batch, base: Option<Offset>) -> &mut WriteBatch {
-        let (part, batch) = (self.part_of(log), batch.0.bytes);
-        self.appends.push((part, self.parts[part].appends.len()));
-        self.parts[part].appends.push(Append { batch, base });
-        self
+    /// Adds the start of an epoch, like [`LogHandle::start_epoch`].
+    pub fn start_epoch(&mut self, log: &LogHandle, epoch: LeaderEpoch) -> &mut WriteBatch {
+        self.add(log, Operation::Edit(Edit::StartEpoch(epoch)))
     }
 
-    fn part_of(&mut self, log: &LogHandle) -> usize {
-        let engine = self.position_of(log.commands()).unwrap_or_else(|| {
-            self.engines.push(Arc::clone(log.commands()));
-            self.engines.len() - 1
+    /// Adds a truncation, like [`LogHandle::truncate`].
+    pub fn truncate(&mut self, log: &LogHandle, offset: Offset) -> &mut WriteBatch {
+        self.add(log, Operation::Edit(Edit::Truncate(offset)))
+    }
+
+    /// Adds a trim, like [`LogHandle::trim`].
+    pub fn trim(&mut self, log: &LogHandle, offset: Offset) -> &mut WriteBatch {
+        self.add(log, Operation::Edit(Edit::Trim(offset)))
+    }
+
+    /// Adds a reset, like [`LogHandle::reset`].
+    pub fn reset(&mut self, log: &LogHandle, offset: Offset) -> &mut WriteBatch {
+        self.add(log, Operation::Edit(Edit::Reset(offset)))
+    }
+
+    /// Adds a deletion, like [`LogHandle::delete`]. A later operation on that log fails the write.
+    pub fn delete(&mut self, log: &LogHandle) -> &mut WriteBatch {
+        self.add(log, Operation::Edit(Edit::Delete))
+    }
+
+    fn add(&mut self, log: &LogHandle, operation: Operation) -> &mut WriteBatch {
+        let at = self.position_of(log.shared()).unwrap_or_else(|| {
+            self.changes.push((Arc::clone(log.shared()), Change::default()));
+            self.changes.len() - 1
         });
-        *self.positions.entry((engine, log.id())).or_insert_with(|| {
-            self.parts.push(Part::new(log.id()));
-            self.parts.len() - 1
-        })
+        self.changes[at].1.push(log.number(), operation);
+        self
     }
 
-    fn position_of(&self, engine: &Arc<Commands>) -> Option<usize> {
-        self.engines.iter().position(|it| Arc::ptr_eq(it, engine))
+    fn position_of(&self, engine: &Arc<Shared>) -> Option<usize> {
+        self.changes.iter().position(|(it, _)| Arc::ptr_eq(it, engine))
     }
 
-    pub(super) fn submit(self, commands: &Arc<Commands>) -> Pending<Vec<Offset>> {
-        if self.parts.is_empty() {
-            return commands.at_once(Vec::new());
+    pub(super) fn submit(mut self, shared: &Arc<Shared>) -> Pending<Vec<Offset>> {
+        if self.changes.is_empty() {
+            return shared.call((Order::None, None), |_| Step::at_once(Vec::new()));
         }
-        let Some(own) = self.position_of(commands) else {
+        let Some(own) = self.position_of(shared) else {
             return Pending::of(Err(EngineError::OtherEngine));
         };
-        let is_own = |(at, part): &(usize, &Part)| {
-            self.engines.len() == 1 || self.positions.get(&(own, part.partition)) == Some(at)
-        };
-        let own_parts = self.parts.iter().enumerate().filter(is_own);
-        let logs = own_parts.map(|(_, part)| part.partition).collect();
-        let records: usize = self.parts.iter().map(Part::records).sum();
-        let size = self.parts.iter().map(Part::bytes).sum::<usize>() + records * RECORD_BYTES;
-        let kind = if self.engines.len() > 1 {
-            ChangeKind::Refused(EngineError::OtherEngine)
-        } else if records > MAX_RECORDS {
-            ChangeKind::Refused(EngineError::TooManyChanges(MAX_RECORDS))
+        let (_, change) = self.changes.swap_remove(own);
+        let refused = if !self.changes.is_empty() {
+            Some(EngineError::OtherEngine)
+        } else if change.len() > MAX_OPERATIONS {
+            Some(EngineError::TooManyChanges(MAX_OPERATIONS))
         } else {
-            checked(self.parts, size, commands)
+            let size = change.sizes().sum::<usize>() + change.len() * OPERATION_BYTES;
+            self.refused.or_else(|| check_size(size, shared).err())
         };
-        commands.change(logs, kind, |reply| Ack::Offsets(reply, self.appends, Vec::new()))
+        shared.change(change, refused, Vec::push)
     }
 }
 
-/// A write that counts with `size` against the limit.
-pub(super) fn checked(parts: SmallVec<Part, 1>, size: usize, commands: &Commands) -> ChangeKind {
-    let max = commands.max_batch_bytes;
-    if size <= max {
-        ChangeKind::Write(parts)
-    } else {
-        ChangeKind::Refused(AppendError::TooLarge { size, max }.into())
-    }
+pub(super) fn check_size(size: usize, shared: &Shared) -> Result<(), EngineError> {
+    let max = shared.max_batch_bytes;
+    if size <= max { Ok(()) } else { Err(AppendError::TooLarge { size, max }.into()) }
 }

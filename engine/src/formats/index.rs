@@ -70,11 +70,6 @@ impl SegmentKey {
     /// Whether `bytes` are exactly those of `interval` in this segment.
     #[must_use]
     pub fn verify(self, interval: &Interval, bytes: &[u8]) -> bool {
-        bytes.len() as u64 == interval.len() && self.verify_with_label(interval, bytes, &[])
-    }
-
-    /// Whether `interval` consists of the batches in `bytes`, and then of one with `label` unless that is empty.
-    pub(crate) fn verify_with_label(self, interval: &Interval, bytes: &[u8], label: &[u8]) -> bool {
         let mut crc = self.hasher(interval.pos);
         for batch in batch::batches(bytes) {
             let Ok((header, batch)) = batch else { return false };
@@ -83,8 +78,7 @@ impl SegmentKey {
             }
             crc.update(batch::label(batch));
         }
-        crc.update(label);
-        crc.finalize() == interval.crc
+        bytes.len() as u64 == interval.len() && crc.finalize() == interval.crc
     }
 }
 

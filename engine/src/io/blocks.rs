@@ -13,7 +13,7 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 
-use crate::names::{is_journal_file, is_shard_file};
+use crate::names::is_shard_file;
 
 /// Left free for the other writes of a start.
 const MARGIN_BYTES: u64 = 8 << 20;
@@ -102,11 +102,7 @@ fn gaps(file: &File, len: u64) -> io::Result<Vec<Gap>> {
 ///
 /// A failure is only logged, because the file works as long as the disk has space.
 pub fn own(path: &Path) {
-    own_front(path, u64::MAX);
-}
-
-fn own_front(path: &Path, len: u64) {
-    match try_own(path, len) {
+    match try_own(path) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => tracing::warn!(
@@ -117,9 +113,9 @@ fn own_front(path: &Path, len: u64) {
     }
 }
 
-fn try_own(path: &Path, len: u64) -> io::Result<()> {
+fn try_own(path: &Path) -> io::Result<()> {
     let file = File::open(path)?;
-    let gaps = gaps(&file, file.metadata()?.len().min(len))?;
+    let gaps = gaps(&file, file.metadata()?.len())?;
     if gaps.is_empty() {
         return Ok(());
     }
@@ -145,16 +141,9 @@ fn try_own(path: &Path, len: u64) -> io::Result<()> {
 
 /// Calls [`own`] for the journal files and snapshots in a shard's directory. Recovery reports those that are missing.
 pub fn own_journal(dir: &Path) {
-    own_growing_journal(dir, u64::MAX);
-}
-
-/// The same for a journal that uses only the first `usable_bytes` of its files.
-pub(crate) fn own_growing_journal(dir: &Path, usable_bytes: u64) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        match entry.file_name().to_str() {
-            Some(name) if is_journal_file(name) => own_front(&entry.path(), usable_bytes),
-            Some(name) if is_shard_file(name) => own(&entry.path()),
-            _ => {}
+        if entry.file_name().to_str().is_some_and(is_shard_file) {
+            own(&entry.path());
         }
     }
 }
@@ -174,7 +163,7 @@ mod tests {
         file.as_file().set_len(5 << 20).unwrap();
         file.as_file().sync_all().unwrap();
         let content = fs::read(&file).unwrap();
-        try_own(file.path(), u64::MAX).unwrap();
+        try_own(file.path()).unwrap();
         assert!(file.as_file().metadata().unwrap().blocks() * 512 >= 5 << 20);
         assert!(gaps(file.as_file(), 5 << 20).unwrap().is_empty());
         assert!(fs::read(&file).unwrap() == content);

@@ -21,6 +21,11 @@ impl FileIds {
         self.next as usize - self.free.len()
     }
 
+    pub(crate) fn taken(&self) -> Vec<FileId> {
+        let all = (0..self.next).map(FileId);
+        all.filter(|it| !self.free.contains(it)).collect()
+    }
+
     /// Call only after the file's close, or its failed open, has completed.
     pub(crate) fn release(&mut self, file: FileId) {
         self.free.push(file);

@@ -127,6 +127,23 @@ pub enum DiskOp {
     List { path: String },
 }
 
+impl DiskOp {
+    /// The file that it opens or uses.
+    pub(crate) fn file_mut(&mut self) -> Option<&mut FileId> {
+        match self {
+            DiskOp::Open { file, .. }
+            | DiskOp::Close { file }
+            | DiskOp::Write { file, .. }
+            | DiskOp::Read { file, .. }
+            | DiskOp::Sync { file }
+            | DiskOp::Resize { file, .. }
+            | DiskOp::Allocate { file, .. }
+            | DiskOp::PunchHole { file, .. } => Some(file),
+            _ => None,
+        }
+    }
+}
+
 /// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[doc(hidden)]

@@ -130,8 +130,6 @@ struct InFlight {
     done: bool,
     issued_at: u64,
     records: usize,
-    /// The sequence number of its last record.
-    seq: u64,
     /// The write has records other than `Mark`.
     data: bool,
 }
@@ -176,7 +174,6 @@ pub(crate) struct Commit {
     /// One for each record in flight, then one for each record of the group.
     effects: Fifo<Effect>,
     group_since: u64,
-    balances_frames: bool,
     device: DeviceQueue,
     /// When the device's budget allows the next small frame, once that has been reserved.
     slot: Option<u64>,
@@ -204,9 +201,6 @@ pub(crate) struct Commit {
     /// Records added to the group, and records issued in frames, since startup.
     taken: u64,
     issued: u64,
-    durable_seq: u64,
-    /// The last record of the last [change](Commit::end_change).
-    change_seq: u64,
     /// Bytes of records that wait for extents: the journal keeps room for them.
     held: u64,
     /// The total size of extents, and the part of it below the older checkpoint. Replay reads extents too, so the rest
@@ -241,7 +235,6 @@ impl Commit {
             group: Group::default(),
             effects: Fifo::default(),
             group_since: 0,
-            balances_frames: false,
             device: DeviceQueue::default(),
             slot: None,
             delayed_frames: 0,
@@ -260,8 +253,6 @@ impl Commit {
             has_runs: resume.takes_runs,
             taken: 0,
             issued: 0,
-            durable_seq: 0,
-            change_seq: 0,
             held: 0,
             carried: resume.carried,
             recycled_extent_bytes: 0,
@@ -293,38 +284,9 @@ impl Commit {
         (self.current_bytes - self.grain as u64).saturating_sub(self.used_in_current())
     }
 
-    /// The bytes of each file that frames may use.
-    pub(crate) fn usable_bytes(&self) -> u64 {
-        self.usable_bytes
-    }
-
-    /// The usable bytes with which a frame holds `bytes` of records, and that are at least `least`.
-    pub(crate) fn usable_bytes_for(&self, bytes: usize, least: u64) -> u64 {
-        let doubled = std::iter::successors(Some(least), |it| Some(it * 2));
-        let mut sizes = doubled.take_while(|it| *it < self.cfg.journal_file_bytes);
-        let found = sizes.find(|it| bytes <= max_batch_bytes(*it, self.grain));
-        found.unwrap_or(self.cfg.journal_file_bytes)
-    }
-
     #[inline]
     pub(crate) fn is_grown(&self) -> bool {
         self.usable_bytes == self.cfg.journal_file_bytes
-    }
-
-    /// Every file is now durably allocated up to here. The current one keeps the limit that its header states.
-    pub(crate) fn grow(&mut self, usable_bytes: u64) {
-        assert!((self.usable_bytes..=self.cfg.journal_file_bytes).contains(&usable_bytes));
-        self.usable_bytes = usable_bytes;
-        self.max_frame_bytes = max_frame_bytes(usable_bytes, self.grain);
-        self.unused = self.count_unused();
-    }
-
-    pub(crate) fn file(&self, index: usize) -> Option<FileId> {
-        self.files.get(index).map(|it| it.file)
-    }
-
-    pub(crate) fn grain(&self) -> usize {
-        self.grain
     }
 
     /// The largest batch that fits into a frame, once the journal has grown.
@@ -513,31 +475,6 @@ impl Commit {
         self.issued >= seq
     }
 
-    /// The sequence number of the last durable record.
-    pub(crate) fn durable_seq(&self) -> u64 {
-        self.durable_seq
-    }
-
-    /// Whether a [change](Commit::end_change) may be added. The next frame repeats its directory, and that must fit into the reserve.
-    pub(crate) fn takes_changes(&self) -> bool {
-        self.group.room() as u64 <= self.file_capacity() / 2
-    }
-
-    /// Makes one change of the records after sequence number `after`: they share a frame, and no snapshot has a part of them
-    /// before that is durable. The journal must have room for them, or checkpoints would wait for ever.
-    pub(crate) fn end_change(&mut self, after: u64) {
-        if !Canary::ChangeSpansFrames.is_on() {
-            self.group.join_last(self.taken - after);
-        }
-        if !Canary::SnapshotOvertakesChange.is_on() {
-            self.change_seq = self.taken;
-        }
-    }
-
-    pub(crate) fn change_seq(&self) -> u64 {
-        self.change_seq
-    }
-
     /// Issues the frames that are due. `new_op` supplies the ids of the writes.
     pub(crate) fn issue(
         &mut self,
@@ -583,22 +520,7 @@ impl Commit {
     }
 
     fn takes_small_frame(&self) -> bool {
-        let is_balanced = || {
-            let in_flight: usize = self.flight.iter().map(|frame| frame.records).sum();
-            self.effects.len() >= 2 * in_flight
-        };
-        !self.is_saturated() && (!self.balances_frames || is_balanced())
-    }
-
-    /// Whether a small frame would have to wait for a write in flight.
-    pub(crate) fn is_saturated(&self) -> bool {
-        self.flight.len() >= EAGER_FRAMES
-    }
-
-    /// Lets a small frame join another in flight only if it has as many records. Callers that wait for their appends then form
-    /// two groups that take turns, instead of many that each cost a flush.
-    pub(crate) fn balance_frames(&mut self) {
-        self.balances_frames = true;
+        self.flight.len() < EAGER_FRAMES
     }
 
     fn is_within_budget(&mut self, now: Now) -> bool {
@@ -717,7 +639,6 @@ impl Commit {
             done: false,
             issued_at,
             records,
-            seq: self.issued,
             data,
         });
         ops.push((op, write));
@@ -792,7 +713,7 @@ impl Commit {
             let Some(front) = self.flight.pop_front() else {
                 break;
             };
-            (self.durable, self.durable_seq) = (front.end, front.seq);
+            self.durable = front.end;
             self.flight_bytes -= front.bytes;
             if front.data {
                 self.durable_data = front.end;

@@ -17,8 +17,6 @@ const WINDOW_MS: u64 = 1_000;
 const WRAP_MS: u64 = 60_000;
 /// The pause between runs. A frame is also taken to follow its appends within this time.
 const REST_MS: u64 = 10_000;
-/// The longest wait of a close. The next start does the rest.
-const CLOSE_MS: u64 = 10_000;
 
 #[derive(Debug, Clone, Copy)]
 struct Run {
@@ -60,7 +58,6 @@ pub(crate) struct Erasure {
     is_writing: bool,
     /// After a write of zeros has found no space, the monotonic time of the next attempt.
     retries_at: u64,
-    closes_by: Option<u64>,
 }
 
 impl Erasure {
@@ -85,8 +82,8 @@ impl Erasure {
         self.run.is_some_and(|run| run.first_checkpoint == checkpoint)
     }
 
-    /// Whether the run is done with the journal and the snapshots, which leaves only a library's pack.
-    pub(crate) fn has_cleaned_journal(&self, commit: &Commit, counts: Checkpoints) -> bool {
+    /// Whether the run is done with the journal and the snapshots.
+    fn has_cleaned_journal(&self, commit: &Commit, counts: Checkpoints) -> bool {
         self.run.is_some_and(|run| {
             !commit.has_bytes_below(run.below) && counts.oldest_on_disk >= run.first_checkpoint
         })
@@ -114,16 +111,6 @@ impl Erasure {
         self.due = Some(now.after_ms(delay_ms.max(WINDOW_MS)));
     }
 
-    pub(crate) fn is_hurried(&self) -> bool {
-        self.closes_by.is_some()
-    }
-
-    /// Skips every pause, because the store is about to close. Returns whether there is time left.
-    pub(crate) fn hurry(&mut self, now: Now) -> bool {
-        (self.due, self.rests_until, self.is_busy) = (self.due.map(|_| now.mono), 0, false);
-        now.mono < *self.closes_by.get_or_insert(now.after_ms(CLOSE_MS))
-    }
-
     pub(crate) fn next_wake(&self) -> Option<u64> {
         match self.run {
             Some(_) => Some(self.window.0 + WINDOW_MS * 1_000_000),
@@ -136,15 +123,13 @@ impl Erasure {
         (self.run.is_some() && !self.is_busy) || self.next_wake().is_some_and(|at| at <= now.mono)
     }
 
-    /// The wall time of `now` is the one that appends get. Without `may_write`, the run waits. `is_in_pack` tells whether
-    /// the pack may have records that were deleted before an LSN.
+    /// The wall time of `now` is the one that appends get. Without `may_write`, the run waits.
     pub(crate) fn poll(
         &mut self,
         now: Now,
         commit: &Commit,
         counts: Checkpoints,
         may_write: bool,
-        is_in_pack: impl FnOnce(Lsn) -> bool,
     ) -> Option<Need> {
         self.measure(now, commit);
         if self.run.is_none() {
@@ -162,7 +147,7 @@ impl Erasure {
             self.is_writing = true;
             return Some(Need::Zero(residue));
         }
-        if self.has_cleaned_journal(commit, counts) && !is_in_pack(run.below) {
+        if self.has_cleaned_journal(commit, counts) {
             (self.run, self.erased_before_ms) = (None, run.began_ms);
             self.rests_until = now.after_ms(REST_MS);
             // So that the next start need not repeat it.

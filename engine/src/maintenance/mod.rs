@@ -9,7 +9,6 @@ pub mod removal;
 pub(crate) mod retention;
 pub(crate) mod returns;
 pub(crate) mod scrub;
-pub(crate) mod spares;
 
 mod context;
 

@@ -11,12 +11,11 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::spares::{Reuse, Spares};
 use crate::canary::Canary;
 use crate::io::{DirEntry, DiskError, DiskOp, Done, FileClass, FileId, FileIds, OpenHow};
 pub use crate::names::DELETE_SUFFIX;
 use crate::names::is_partition_file;
-use crate::types::{LogNo, Now, Offset, PartitionId, Term};
+use crate::types::{LogNo, Now, PartitionId, Term};
 
 /// Backoff for a step that lacked space or a descriptor.
 const RETRY_MS: u64 = 500;
@@ -33,7 +32,6 @@ struct PendingRemoval {
     /// The delay has passed, and the missing checkpoints were requested. Otherwise an idle shard, or one with a full
     /// disk, would never free the space.
     checkpoints_requested: bool,
-    reuse: Option<Reuse>,
 }
 
 /// What the removal of the name on top of the stack waits for.
@@ -87,8 +85,6 @@ enum Mode {
     AtOnce { begun: u64 },
     /// At once and under the old name, instead of this rename.
     InPlace(LogNo, Rename),
-    /// Not at all, if the file can be changed: it becomes a spare.
-    Kept(Reuse),
 }
 
 /// The progress of a shard's checkpoints.
@@ -124,18 +120,9 @@ pub(crate) struct Removal {
     /// Durable drops that wait for their turn, and the directories that are being renamed.
     due_drops: VecDeque<LogNo>,
     directories: usize,
-    /// Names that are being renamed.
-    renames: HashMap<String, Renaming>,
+    /// Names that are being renamed, with their waiters. A partition that is dropped again has more than one.
+    renames: HashMap<String, Vec<Waiter>>,
     retries: VecDeque<Retry>,
-    spares: Spares,
-}
-
-/// What follows a rename.
-#[derive(Debug, Default)]
-pub(crate) struct Renaming {
-    /// A partition that is dropped again has more than one.
-    pub(crate) waiters: Vec<Waiter>,
-    pub(crate) reuse: Option<Reuse>,
 }
 
 impl Removal {
@@ -172,18 +159,11 @@ impl Removal {
         !self.retries.is_empty()
     }
 
-    /// Returns when removal must be polled even without an event.
-    /// Whether no file that was set aside is left.
-    pub(crate) fn is_idle(&self) -> bool {
-        let is_queued =
-            !self.waiting.is_empty() || !self.renames.is_empty() || self.spares.next_wake().is_some();
-        !is_queued && !self.is_removing()
-    }
-
     pub(crate) fn is_removing(&self) -> bool {
         !self.stack.is_empty() || self.step.is_some()
     }
 
+    /// Returns when removal must be polled even without an event.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         let idle = !self.is_removing();
         let removal = self
@@ -192,11 +172,7 @@ impl Removal {
             .filter(|pending| idle && !pending.checkpoints_requested)
             .map(|pending| pending.not_before);
         let retries = self.retries.front().map(|retry| retry.due);
-        removal
-            .into_iter()
-            .chain(retries)
-            .chain(self.spares.next_wake())
-            .min()
+        removal.into_iter().chain(retries).min()
     }
 
     /// Starts a rename. Returns `None` if the file is already being renamed, which happens when a truncation reopened a
@@ -208,34 +184,15 @@ impl Removal {
         waiter: Option<Waiter>,
         term: Term,
     ) -> Option<Rename> {
-        if let Some(renaming) = self.renames.get_mut(&from) {
-            renaming.waiters.extend(waiter);
+        if let Some(waiters) = self.renames.get_mut(&from) {
+            waiters.extend(waiter);
             return None;
         }
-        self.renames
-            .entry(from.clone())
-            .or_default()
-            .waiters
-            .extend(waiter);
+        self.renames.entry(from.clone()).or_default().extend(waiter);
         self.unique += 1;
         self.directories += usize::from(is_dir);
         let to = format!("{from}.{term}.{}{DELETE_SUFFIX}", self.unique);
         Some(Rename { from, to, is_dir })
-    }
-
-    /// Lets the file that is being renamed from `path` become a [spare](super::spares).
-    pub(crate) fn offer_for_reuse(&mut self, path: &str, reuse: Reuse) {
-        if let Some(renaming) = self.renames.get_mut(path) {
-            renaming.reuse = Some(reuse);
-        }
-    }
-
-    /// Returns a file that the caller must rename to the segment at `base`, or queue for removal again.
-    pub(crate) fn take_spare(&mut self, partition: PartitionId, base: Offset) -> Option<String> {
-        // A listing may have found the name too. Its removal would then shrink a live segment.
-        self.spares.take(partition, base).filter(|path| {
-            self.waiting.iter().all(|it| it.path != *path) && self.stack.iter().all(|it| it.0 != *path)
-        })
     }
 
     /// Takes a rename that found the disk full. It is retried until it is its turn to be removed in place. Its waiters
@@ -258,8 +215,8 @@ impl Removal {
         self.retries.pop_front().map(|retry| (retry.log, retry.rename))
     }
 
-    /// Completes a rename. Returns what follows, the new name, and whether it is a directory.
-    pub(crate) fn end_rename(&mut self, rename: Rename) -> (Renaming, String, bool) {
+    /// Completes a rename. Returns its waiters, the new name, and whether it is a directory.
+    pub(crate) fn end_rename(&mut self, rename: Rename) -> (Vec<Waiter>, String, bool) {
         self.directories -= usize::from(rename.is_dir);
         (
             self.renames.remove(&rename.from).unwrap_or_default(),
@@ -269,35 +226,18 @@ impl Removal {
     }
 
     /// Queues a `-delete` name for removal; `begun` checkpoints have begun so far.
-    pub(crate) fn queue_removal(
-        &mut self,
-        path: String,
-        is_dir: bool,
-        not_before: u64,
-        begun: u64,
-        reuse: Option<Reuse>,
-    ) {
+    pub(crate) fn queue_removal(&mut self, path: String, is_dir: bool, not_before: u64, begun: u64) {
         self.waiting.push_back(PendingRemoval {
             path,
             is_dir,
             begun,
             not_before,
             checkpoints_requested: false,
-            reuse,
         });
     }
 
-    /// Starts the next removal that is due. Files are kept as spares only while the disk `has_space`.
-    pub(crate) fn poll(
-        &mut self,
-        now: Now,
-        checkpoints: Checkpoints,
-        has_space: bool,
-        files: &mut FileIds,
-    ) -> Option<Need> {
-        while let Some(path) = self.spares.take_expired(now, has_space) {
-            self.queue_removal(path, false, now.mono, 0, None);
-        }
+    /// Starts the next removal that is due.
+    pub(crate) fn poll(&mut self, now: Now, checkpoints: Checkpoints, files: &mut FileIds) -> Option<Need> {
         if self.step.is_some() {
             return None;
         }
@@ -314,8 +254,7 @@ impl Removal {
                 .front_mut()
                 .filter(|pending| now.mono >= pending.not_before)?;
             self.mode = if checkpoints.completed >= pending.begun + 2 {
-                let reuse = pending.reuse.filter(|it| has_space && self.spares.wants(now, it));
-                reuse.map_or(Mode::Gradual, Mode::Kept)
+                Mode::Gradual
             } else if checkpoints.are_blocked && !Canary::RemovalNeedsSpace.is_on() {
                 Mode::AtOnce { begun: pending.begun }
             } else {
@@ -338,7 +277,7 @@ impl Removal {
         if is_dir {
             return Some(self.begin(Step::List, DiskOp::List { path }));
         }
-        if !matches!(self.mode, Mode::Gradual | Mode::Kept(_)) {
+        if !matches!(self.mode, Mode::Gradual) {
             return self.unlink_top();
         }
         let file = files.take();
@@ -358,14 +297,7 @@ impl Removal {
         shrink_by: u64,
         files: &mut FileIds,
     ) -> Option<Next> {
-        if result.is_err() && matches!(self.mode, Mode::Kept(_)) {
-            self.mode = Mode::Gradual;
-        }
         let op = match (self.step.take()?, result) {
-            // This changes nothing, but fails if the file has another link, such as in a backup.
-            (Step::Open { file }, Ok(Done::Opened { len })) if matches!(self.mode, Mode::Kept(_)) => {
-                Some(self.begin(Step::Shrink { file, len: 0 }, DiskOp::Resize { file, len }))
-            }
             (Step::Open { file }, Ok(Done::Opened { len })) | (Step::Shrink { file, len }, Ok(_)) => {
                 Some(match len.checked_sub(shrink_by) {
                     Some(len @ 1..) => self.begin(Step::Shrink { file, len }, DiskOp::Resize { file, len }),
@@ -377,13 +309,7 @@ impl Removal {
             }
             (Step::Open { file } | Step::Close { file }, _) => {
                 files.release(file);
-                match self.mode {
-                    Mode::Kept(reuse) => {
-                        self.spares.add(self.stack.pop()?.0, reuse);
-                        return self.end(Ok(()));
-                    }
-                    _ => self.unlink_top(),
-                }
+                self.unlink_top()
             }
             (Step::List, Ok(Done::Listed(entries))) => self.empty_top(entries, files),
             // The directory is a symbolic link.
@@ -407,10 +333,8 @@ impl Removal {
         }
         match std::mem::take(&mut self.mode) {
             Mode::InPlace(log, rename) => self.retry_later(now, log, rename, false),
-            Mode::Gradual | Mode::Kept(_) => {
-                self.queue_removal(path, is_dir, now.after_ms(RETRY_MS), 0, None);
-            }
-            Mode::AtOnce { begun } => self.queue_removal(path, is_dir, now.after_ms(RETRY_MS), begun, None),
+            Mode::Gradual => self.queue_removal(path, is_dir, now.after_ms(RETRY_MS), 0),
+            Mode::AtOnce { begun } => self.queue_removal(path, is_dir, now.after_ms(RETRY_MS), begun),
         }
         None
     }
@@ -418,7 +342,7 @@ impl Removal {
     fn end(&mut self, result: Result<(), DiskError>) -> Option<Next> {
         match std::mem::take(&mut self.mode) {
             Mode::InPlace(log, rename) => Some(Next::EndRename(log, rename, result)),
-            Mode::Gradual | Mode::AtOnce { .. } | Mode::Kept(_) => None,
+            Mode::Gradual | Mode::AtOnce { .. } => None,
         }
     }
 

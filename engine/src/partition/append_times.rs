@@ -129,10 +129,6 @@ impl AppendTimes {
 
 /// Appends the log's part of a snapshot's section.
 pub(crate) fn encode(log: &Log, out: &mut Vec<u8>) {
-    // A library has no retention, and such a log has no file to identify.
-    if log.is_small() {
-        return;
-    }
     // A record without segments marks a stopped replica.
     if log.is_stopped {
         out.put(log.id.topic.0);

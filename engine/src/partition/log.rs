@@ -86,12 +86,6 @@ pub(crate) enum Reach {
     Exact,
     /// Earlier batches too, if the bytes at the offset cannot be read.
     Readable,
-    /// The records from the offset on. The earlier ones of their batch are appended again.
-    Record,
-    /// Everything. The log continues at the offset, in this epoch.
-    All(LeaderEpoch),
-    /// The batches of a small log that lie below the offset. The others are appended again.
-    Front,
 }
 
 /// The offsets and state of a partition.
@@ -116,7 +110,7 @@ pub struct PartitionView {
 pub(crate) struct Log {
     pub(crate) id: PartitionId,
     pub(crate) owner: Owner,
-    /// What a library keeps beside the records.
+    /// What the old library has kept beside the records.
     pub(crate) value: Option<Arc<[u8]>>,
     /// Topic name, for `partition.meta` and for display.
     pub(crate) name: Box<str>,
@@ -165,11 +159,6 @@ pub(crate) struct Log {
     /// Segments that a truncation reopened, whose `.index` files describe removed bytes. Those files are renamed for
     /// deletion, like the files of later segments, before an index is written again.
     pub(crate) stale_indexes: BTreeSet<Offset>,
-    /// A library's segments whose files may hold truncated batches beyond their written bytes. If the drive lost the writes
-    /// over those, they would pass every check, so they are cut off first. A broker's differ from later ones in their epoch.
-    pub(crate) stale_files: Vec<Offset>,
-    /// None of its segments has a file, as far as the directory is listed.
-    pub(crate) is_fileless: bool,
     /// The number of renames for deletion in flight, of the log's files or its directory.
     pub(crate) renaming: u32,
     /// A file was renamed for deletion during a listing, so the directory must be listed again.
@@ -204,10 +193,6 @@ pub(crate) struct Log {
     pub(crate) state: LogState,
     /// Appends that wait for segment space, for journal or memory room, or for another operation to end; in order.
     pub(crate) waiting: VecDeque<Waiting>,
-    /// The bytes that a library waits to append. It keeps the batches itself.
-    pub(crate) wanted: u64,
-    /// The journal room that a library's truncation has lacked. Repeated without it, that would only hold up write-back.
-    pub(crate) sequel_bytes: usize,
     /// The log is in the store's queue of logs that wait for room.
     pub(crate) awaits_room: bool,
     /// The store checks the waiting appends for timeouts.
@@ -290,8 +275,6 @@ impl Log {
             leftovers: false,
             vouched: Vec::new(),
             stale_indexes: BTreeSet::new(),
-            stale_files: Vec::new(),
-            is_fileless: true,
             renaming: 0,
             relist: false,
             oldest: Offset(0),
@@ -311,8 +294,6 @@ impl Log {
             expects_dir: false,
             state: LogState::Open,
             waiting: VecDeque::new(),
-            wanted: 0,
-            sequel_bytes: 0,
             awaits_room: false,
             watched: false,
             has_advanced: false,
@@ -378,7 +359,7 @@ impl Log {
         }
     }
 
-    /// Whether it is a library's log that needs no segment file. Checkpoints keep its bytes, and all of them are in memory.
+    /// Whether it is a log of the old library that has no segment file. All its bytes are in memory.
     #[inline]
     pub(crate) fn is_small(&self) -> bool {
         let is_small = |it: &Segment| {
@@ -387,28 +368,7 @@ impl Log {
                 && it.extents.is_empty()
                 && [it.allocated, it.submitted, it.tail.start()] == [Pos(0); 3]
         };
-        self.owner == Owner::Library && self.segments.len() == 1 && is_small(self.active())
-    }
-
-    /// Whether it is a library's log in which a truncation has no file to rename.
-    pub(crate) fn has_no_files(&self) -> bool {
-        self.owner == Owner::Library && self.is_fileless && self.listing == Listing::Known
-    }
-
-    /// See [`Log::stale_files`].
-    pub(crate) fn note_stale_file(&mut self, base: Offset) {
-        if self.owner == Owner::Library
-            && !self.stale_files.contains(&base)
-            && !Canary::TruncatedBytesStayInFile.is_on()
-        {
-            self.stale_files.push(base);
-        }
-    }
-
-    /// Whether the segment's file has nothing but truncated batches, and is not in use.
-    pub(crate) fn is_wholly_stale(&self, base: Offset) -> bool {
-        let is_unused = |it: &Segment| it.in_file() == Pos(0) && it.file == FileState::Closed;
-        self.stale_files.contains(&base) && self.segment(base).is_none_or(is_unused)
+        self.owner == Owner::OldLibrary && self.segments.len() == 1 && is_small(self.active())
     }
 
     /// Estimates the bytes of the records in `from..to`. A partly covered segment counts in proportion to its offsets.
@@ -486,8 +446,7 @@ impl Log {
     /// Whether `file` is a temporary file, or a segment file that belongs to none of the known segments.
     pub(crate) fn is_leftover(&self, file: &str) -> bool {
         let is_known = |name: SegmentName| self.segment(name.base()).is_some_and(|s| s.file_name() == name);
-        SegmentName::parse(file, "log")
-            .is_some_and(|name| !is_known(name) || self.is_wholly_stale(name.base()))
+        SegmentName::parse(file, "log").is_some_and(|name| !is_known(name))
             || SegmentName::parse(file, "index")
                 .is_some_and(|name| !is_known(name) || self.stale_indexes.contains(&name.base()))
             || segment_base(file, "producers").is_some_and(|base| self.segment(base).is_none())
@@ -540,7 +499,7 @@ impl Log {
     pub(crate) fn recovered(&mut self) {
         (self.durable_start, self.recovered_end) = (self.log_start, self.log_end());
         self.forget_below_start();
-        (self.listing, self.is_fileless) = (Listing::Unknown, false);
+        self.listing = Listing::Unknown;
         self.leftovers |= self.segments.len() > 1 || !self.stale_indexes.is_empty();
     }
 
@@ -673,7 +632,7 @@ impl Log {
         };
         // Staggering takes off much less than half, so most appends need not compute it.
         let is_old = |age: u64| age >= self.settings.segment_ms / 2 && age >= self.roll_ms();
-        let old = active.first_append_ms > 0 && is_old(time.age(active.first_append_ms)) && !self.is_small();
+        let old = active.first_append_ms > 0 && is_old(time.age(active.first_append_ms));
         let full = end.0 > self.settings.segment_bytes / 2 && end.0 > self.roll_bytes();
         full || !key.fits(end, next) || old || self.has_stand_in(active.base)
     }
@@ -814,11 +773,7 @@ impl Log {
             .iter_mut()
             .take(last)
             .for_each(|s| s.set_state(SegmentState::Sealing));
-        if let Some(extras) = &entry.extras {
-            log.owner = Owner::Library;
-            (log.value, log.stale_files) = (extras.value.clone(), extras.stale_files.clone());
-            log.active_mut().packed = extras.packed;
-        }
+        log.value = entry.extras.as_ref().and_then(|it| it.value.clone());
         log.log_start = entry.log_start;
         log.high_watermark = entry.high_watermark;
         log.durable_end = log.log_end();
@@ -862,7 +817,7 @@ impl Log {
         self.log_start = self.log_start.max(start.min(self.log_end()));
         self.high_watermark = self.high_watermark.max(self.log_start);
         // A library continues in the epoch of the last deleted record after a truncation to the start.
-        let kept = u64::from(self.owner == Owner::Library);
+        let kept = u64::from(self.owner == Owner::OldLibrary);
         self.epochs
             .truncate_from_start(Offset(self.log_start.0.saturating_sub(kept)));
         self.epochs_dirty = true;

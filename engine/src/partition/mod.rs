@@ -18,7 +18,6 @@ pub(crate) mod requests;
 pub(crate) mod returned;
 mod salvage;
 pub(crate) mod segment;
-pub(crate) mod sequel;
 pub(crate) mod settings;
 pub mod snapshot;
 pub(crate) mod stand_in;

@@ -1,4 +1,4 @@
-//! The bytes of a *pack*, which is the file that holds the records of a library's [small logs](super::log::Log::is_small).
+//! The bytes of a *pack*, which is the file that held the records of the [small logs](super::log::Log::is_small) in the library of release 0.7.0.
 //!
 //! A pack is a sequence of blocks, each with whole fragments: u32 key, u16 position, u16 length, and so many bytes of a segment.
 //! A length of 0 ends the block. Snapshots name the key, the length and the checksum of each log's bytes, so a damaged block
@@ -6,12 +6,9 @@
 
 use std::collections::HashMap;
 
-use crate::formats::codec::{Put, Reader};
-use crate::io::buf::AppendBuf;
+use crate::formats::codec::Reader;
 use crate::limits::{BLOCK, SMALL_LOG_BYTES};
 use crate::types::{Offset, Pos};
-
-pub(crate) const FRAGMENT_HEAD_BYTES: usize = 8;
 
 const _: () = assert!(SMALL_LOG_BYTES <= u16::MAX as u64);
 
@@ -25,29 +22,11 @@ pub(crate) struct PackSpan {
 /// The first bytes of a segment, which are in a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Packed {
-    pub(crate) generation: u64,
     pub(crate) key: u32,
     pub(crate) crc: u32,
     pub(crate) end: Pos,
     /// The offset of the batch at `end`.
     pub(crate) next: Offset,
-}
-
-/// Adds as many of the `bytes` from `pos` on as fit into the last block of `out`, and returns their number.
-pub(crate) fn encode(key: u32, pos: Pos, bytes: &[u8], out: &mut AppendBuf) -> usize {
-    let left = BLOCK - out.len() % BLOCK;
-    let len = left.saturating_sub(FRAGMENT_HEAD_BYTES).min(bytes.len());
-    if len == 0 {
-        out.append_zeros(left);
-        return 0;
-    }
-    let mut head = &mut out.spare()[..FRAGMENT_HEAD_BYTES];
-    head.put_u32(key);
-    head.put_u16(pos.0 as u16);
-    head.put_u16(len as u16);
-    out.advance(FRAGMENT_HEAD_BYTES);
-    out.append(&bytes[..len]);
-    len
 }
 
 /// Adds the fragments in whole `blocks` to the bytes of their keys.

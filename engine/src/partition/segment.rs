@@ -16,7 +16,6 @@ use crate::limits::BLOCK;
 use crate::names::SegmentName;
 use crate::partition::excerpt::Excerpt;
 use crate::partition::index_load::Load;
-use crate::partition::packed::Packed;
 use crate::types::{Offset, PartitionId, Pos};
 
 const B: u64 = BLOCK as u64;
@@ -459,8 +458,6 @@ pub(crate) struct Segment {
     file_name: SegmentName,
     /// Wall time (ms) of the first append, for `segment.ms`; 0 if unknown.
     pub(crate) first_append_ms: i64,
-    /// Its file was a trimmed segment's, whose bytes lie beyond its end.
-    pub(crate) is_reused: bool,
     /// Wall time (ms) of the last append; 0 if unknown.
     pub(crate) last_append_ms: i64,
     /// The index, as far as it is known.
@@ -473,8 +470,6 @@ pub(crate) struct Segment {
     pub(crate) last_read: Option<Pos>,
     /// Taking it away invalidates all that the cache has of the segment.
     pub(crate) cache_key: Option<CacheKey>,
-    /// How much of a small log is in the pack.
-    pub(crate) packed: Option<Packed>,
     /// Full index blocks in the index file.
     pub(crate) index_blocks: usize,
     /// The index file ends with its seal.
@@ -540,14 +535,12 @@ impl Segment {
             state: SegmentState::Active,
             file_name: SegmentName::plain(base),
             first_append_ms: 0,
-            is_reused: false,
             last_append_ms: 0,
             index,
             summary: None,
             excerpt: None,
             last_read: None,
             cache_key: None,
-            packed: None,
             index_blocks: 0,
             index_sealed: false,
             index_distrusted: false,
@@ -651,7 +644,6 @@ impl Segment {
             self.allocated = Pos(0);
         }
         self.cache_key = None;
-        self.packed.take_if(|it| it.end > pos);
         self.found = Pos(0);
         self.next = next;
         self.began = self.began.min((pos, next));

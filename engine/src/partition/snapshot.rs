@@ -4,10 +4,10 @@
 //! torn snapshot is invalid. For the layout, see `docs/internals/formats.md`, section "Snapshot".
 
 use std::borrow::Cow;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::sync::Arc;
 
-use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
+use lz4_flex::frame::FrameDecoder;
 use thiserror::Error;
 
 use crate::canary::Canary;
@@ -48,7 +48,7 @@ pub enum SnapshotError {
 /// Header of a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotHeader {
-    /// Stored as the version. A library's entries have [`Extras`], and its body is [compressed](Compressor).
+    /// Stored as the version. Those of the old library have [`Extras`] in their entries, and a body that is one LZ4 frame.
     pub(crate) owner: Owner,
     pub node: u32,
     pub generation: u64,
@@ -148,38 +148,6 @@ impl SnapshotHeader {
     }
 }
 
-/// Compresses a library's body as one LZ4 frame. The entries of many small logs are nearly alike, and would outweigh their records.
-#[derive(Debug)]
-pub(crate) struct Compressor(FrameEncoder<Vec<u8>>);
-
-impl Compressor {
-    /// `None` if the owner's bodies are stored as they are.
-    pub(crate) fn of(owner: Owner) -> Option<Compressor> {
-        (owner == Owner::Library).then(|| {
-            Compressor(FrameEncoder::with_frame_info(
-                FrameInfo::new().block_size(BlockSize::Max64KB),
-                Vec::new(),
-            ))
-        })
-    }
-
-    /// Takes the bytes out of `plain`.
-    pub(crate) fn take(&mut self, plain: &mut Vec<u8>) {
-        self.0.write_all(plain).expect("it writes to memory");
-        plain.clear();
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.0.get_ref().len()
-    }
-
-    /// Replaces the last `plain` bytes by the whole body.
-    pub(crate) fn finish(mut self, plain: &mut Vec<u8>) {
-        self.take(plain);
-        *plain = self.0.finish().expect("it writes to memory");
-    }
-}
-
 /// The seed of a checkpoint's entry checksums. It combines the number with the term, because the number of a checkpoint
 /// that a crash interrupted is used again.
 pub(crate) fn entry_seed(term: Term, number: u64) -> u64 {
@@ -200,16 +168,9 @@ fn entry_crc(seed: u64, content: &[u8]) -> u32 {
 
 /// Appends the snapshot entry of `log`, checksummed with `seed` ([`entry_seed`]). The entry includes everything that
 /// the log accepted before LSN `applied`, and possibly more, which replay skips. With `carry`, it also holds every byte
-/// that is in no file yet, except those that are `packed`. Otherwise the caller must write back all whole blocks before the
+/// that is in no file yet. Otherwise the caller must write back all whole blocks before the
 /// snapshot becomes valid.
-pub(crate) fn encode_entry(
-    log: &Log,
-    seed: u64,
-    applied: Lsn,
-    carry: bool,
-    packed: Option<Packed>,
-    out: &mut Vec<u8>,
-) {
+pub(crate) fn encode_entry(log: &Log, seed: u64, applied: Lsn, carry: bool, out: &mut Vec<u8>) {
     let start = out.len();
     out.put_u32(0);
     out.put(log.id.topic.0);
@@ -221,9 +182,6 @@ pub(crate) fn encode_entry(
     out.put_u64(log.log_start.0);
     out.put_u64(log.high_watermark.0);
     out.put_u64(log.oldest.0);
-    if log.owner == Owner::Library {
-        Extras::encode(log, packed, out);
-    }
     log.epochs.encode_into(out);
     log.producers.encode_into(out);
     out.put_u32(log.trusted_producers.len() as u32);
@@ -235,7 +193,7 @@ pub(crate) fn encode_entry(
     vouched.iter().for_each(|base| out.put_u64(base.0));
     out.put_u32(open.len() as u32);
     for segment in open {
-        encode_segment(segment, carry, packed, out);
+        encode_segment(segment, carry, out);
     }
     log.producers.transactions.encode_into(out);
     let len = (out.len() - start + 4) as u32;
@@ -328,13 +286,9 @@ fn open_segments(log: &Log, carry: bool) -> Vec<&Segment> {
         .collect()
 }
 
-fn encode_segment(segment: &Segment, carry: bool, packed: Option<Packed>, out: &mut Vec<u8>) {
+fn encode_segment(segment: &Segment, carry: bool, out: &mut Vec<u8>) {
     let floor = segment.end().floor(BLOCK as u64);
-    let from = match packed {
-        Some(packed) => packed.end,
-        None if carry => segment.written.min(floor).max(segment.tail.start()),
-        None => floor,
-    };
+    let from = if carry { segment.written.min(floor).max(segment.tail.start()) } else { floor };
     out.put_u64(segment.base.0);
     out.put_u64(segment.next.0);
     out.put_u64(segment.end().0);
@@ -345,50 +299,31 @@ fn encode_segment(segment: &Segment, carry: bool, packed: Option<Packed>, out: &
         .for_each(|slice| out.extend_from_slice(&slice));
 }
 
-/// The fields that only a library's entries have.
+/// The fields that only the old library's entries have.
 #[derive(Debug, Clone)]
 pub(crate) struct Extras {
     pub(crate) value: Option<Arc<[u8]>>,
-    pub(crate) stale_files: Vec<Offset>,
     /// The tail of the only segment has zeros for these bytes, until recovery has read the pack.
     pub(crate) packed: Option<Packed>,
 }
 
 impl Extras {
-    fn encode(log: &Log, packed: Option<Packed>, out: &mut Vec<u8>) {
-        out.put_u32(log.value.as_ref().map_or(0, |it| it.len() as u32 + 1));
-        out.extend_from_slice(log.value.as_deref().unwrap_or_default());
-        out.put_u32(log.stale_files.len() as u32);
-        log.stale_files.iter().for_each(|base| out.put_u64(base.0));
-        out.put_u32(packed.map_or(0, |it| it.end.0 as u32));
-        if let Some(packed) = packed {
-            out.put_u32(packed.key);
-            out.put_u32(packed.crc);
-            out.put_u64(packed.next.0);
-        }
-    }
-
-    fn decode(reader: &mut Reader<'_>, generation: u64) -> Option<Extras> {
+    fn decode(reader: &mut Reader<'_>) -> Option<Extras> {
         let value = match reader.u32()?.checked_sub(1) {
             Some(len) => Some(reader.bytes(len as usize)?.into()),
             None => None,
         };
-        let stale_files = decode_offsets(reader)?;
+        let _stale_files = decode_offsets(reader)?;
         let packed = match Some(u64::from(reader.u32()?)).filter(|end| *end <= SMALL_LOG_BYTES)? {
             0 => None,
             end => Some(Packed {
-                generation,
                 end: Pos(end),
                 key: reader.u32()?,
                 crc: reader.u32()?,
                 next: Offset(reader.u64()?),
             }),
         };
-        Some(Extras {
-            value,
-            stale_files,
-            packed,
-        })
+        Some(Extras { value, packed })
     }
 }
 
@@ -494,8 +429,8 @@ fn decode_entry(header: &SnapshotHeader, content: &[u8], cfg: &StoreConfig) -> O
     let (log_start, high_watermark) = (Offset(reader.u64()?), Offset(reader.u64()?));
     let oldest = Offset(reader.u64()?);
     let extras = match header.owner {
-        Owner::Broker => None,
-        Owner::Library => Some(Extras::decode(&mut reader, header.pack.generation)?),
+        Owner::Broker | Owner::Library => None,
+        Owner::OldLibrary => Some(Extras::decode(&mut reader)?),
     };
     let packed = extras.as_ref().and_then(|it| it.packed);
     let (mut epochs, rest) = EpochTable::decode(reader.rest(), cfg.epoch_entries)?;
@@ -582,7 +517,7 @@ mod tests {
             log.segments[0].base = Offset(offset);
             log.segments[0].next = Offset(offset);
             let seed = entry_seed(term, number);
-            encode_entry(&log, seed, Lsn(offset), false, None, &mut body);
+            encode_entry(&log, seed, Lsn(offset), false, &mut body);
         }
         let header = SnapshotHeader {
             owner: Owner::Broker,

@@ -14,6 +14,7 @@ mod cuts;
 mod extents;
 mod generations;
 mod incarnation;
+pub(crate) mod library;
 mod offline;
 mod pack;
 mod replay;
@@ -107,7 +108,17 @@ pub(crate) struct Files<'a> {
     pub(crate) ops: Ops,
 }
 
-impl Files<'_> {
+impl<'a> Files<'a> {
+    pub(crate) fn new(disk: &'a mut dyn Disk) -> Files<'a> {
+        let ops = Ops::default();
+        Files { disk, ops }
+    }
+
+    /// The entries of a directory; none if it is missing.
+    pub(crate) fn list(&mut self, path: &str) -> Result<Vec<DirEntry>, RecoverError> {
+        generations::list(self, path)
+    }
+
     /// Runs operations concurrently, and returns the first failure if there is one.
     pub(crate) fn all(&mut self, path: &str, ops: Vec<DiskOp>) -> Result<Vec<Done>, RecoverError> {
         let named = |error| RecoverError::Disk {
@@ -171,10 +182,11 @@ impl Files<'_> {
                 self.ops.files.release(file);
                 Ok(None)
             }
-            Some(Err(error)) => Err(RecoverError::Disk {
-                path: path.to_owned(),
-                error,
-            }),
+            Some(Err(error)) => {
+                self.ops.files.release(file);
+                let path = path.to_owned();
+                Err(RecoverError::Disk { path, error })
+            }
             _ => Err(RecoverError::Gone(DiskGone("an open without a result".into()))),
         }
     }
@@ -252,10 +264,7 @@ pub(crate) struct Snapshots {
     pub(crate) spans: HashMap<PartitionId, RemoteSpan>,
     /// See [`SnapshotHeader::erased_before_ms`].
     erased_before_ms: Option<i64>,
-    body_bytes: u64,
     pack_span: PackSpan,
-    /// Only a library has one.
-    pack: Option<crate::store::pack::Found>,
     pub(crate) older_used: bool,
     /// The paths of those that were missing or empty.
     created: Vec<String>,
@@ -264,11 +273,7 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     fn checkpointer(&self) -> Checkpointer {
         let allocated = self.lens.map(|len| len / BLOCK as u64 * BLOCK as u64);
-        let mut checkpointer = Checkpointer::new(self.files, allocated, self.newest, self.number, self.lsn);
-        if let Some(pack) = self.pack {
-            checkpointer.resume_pack(pack, self.body_bytes);
-        }
-        checkpointer
+        Checkpointer::new(self.files, allocated, self.newest, self.number, self.lsn)
     }
 
     fn empty() -> Snapshots {
@@ -287,9 +292,7 @@ impl Snapshots {
             stopped: Vec::new(),
             spans: HashMap::new(),
             erased_before_ms: Some(0),
-            body_bytes: 0,
             pack_span: PackSpan::default(),
-            pack: None,
             older_used: false,
             created: Vec::new(),
         }
@@ -337,8 +340,7 @@ fn open_snapshots(files: &mut Files<'_>, cfg: &StoreConfig) -> Result<Snapshots,
                 (snapshots.newest, snapshots.number, snapshots.lsn) = (slot, header.number, header.lsn);
                 (snapshots.term, snapshots.erased_before_ms) = (header.term, header.erased_before_ms);
                 snapshots.keep = lsns.get(at + 1).copied().unwrap_or(header.lsn).min(header.lsn);
-                (snapshots.entries, snapshots.body_bytes, snapshots.pack_span) =
-                    (entries, header.body_bytes, header.pack);
+                (snapshots.entries, snapshots.pack_span) = (entries, header.pack);
                 let (times, stopped, compaction) =
                     append_times::decode(&header, &body, &mut snapshots.spans, &mut snapshots.first_batches);
                 snapshots.stopped = stopped;
@@ -417,11 +419,6 @@ impl Store {
             .into_iter()
             .for_each(|path| store.queue_removal(path, true, not_before));
         store.write_start(disk, now)?;
-        if store.cfg.owner == Owner::Library {
-            // A full disk must not fail the start, and the next one tries again.
-            let path = names::HAS_JOURNAL.to_owned();
-            disk.run(vec![DiskOp::MakeDir { path }])?;
-        }
         if report.damaged_frames > 0 {
             // The journal is damaged, so a new snapshot should replace it as soon as possible.
             store.request_checkpoint();
@@ -437,12 +434,6 @@ impl Store {
         }
         if let Some(log) = self.logs[no.0 as usize].as_deref_mut() {
             self.write_back.adopt(no, log);
-            self.checkpoint
-                .expect(log.value.as_ref().map_or(0, |it| it.len() as u64), 0);
-            if log.is_small() {
-                let bytes = log.dirty() - log.active().packed.map_or(0, |it| it.end.0);
-                self.checkpoint.expect(bytes, bytes);
-            }
         }
     }
 
@@ -526,10 +517,7 @@ fn refuse_a_lost_journal(
     dir: &str,
     trouble: &str,
 ) -> Result<(), RecoverError> {
-    if cfg.owner == Owner::Library
-        && let Done::Listed(names) = files.one(".", DiskOp::List { path: ".".into() })?
-        && names.iter().any(|it| it.name == names::HAS_JOURNAL)
-    {
+    if files.list(".")?.iter().any(|it| it.name == names::HAS_JOURNAL) {
         return Err(RecoverError::Damaged {
             shard: cfg.shard.0,
             what: format!(
@@ -587,13 +575,8 @@ fn replay_shard(
     let (cfg, ring) = ring::open(files, cfg, grain)?;
     cfg.check(grain)?;
     let mut snapshots = open_snapshots(files, &cfg)?;
-    if cfg.owner == Owner::Library {
-        snapshots.pack = Some(pack::open(
-            files,
-            &cfg,
-            snapshots.pack_span,
-            &mut snapshots.entries,
-        )?);
+    if cfg.owner == Owner::OldLibrary {
+        pack::read(files, &cfg, snapshots.pack_span, &mut snapshots.entries)?;
     }
     if !Canary::NoDirectorySync.is_on() {
         files.one(&dir, DiskOp::SyncDir { path: dir.clone() })?;

@@ -406,7 +406,7 @@ fn first_header(
         grain: grain as u32,
         file_bytes: cfg.journal_file_bytes,
         files: cfg.journal_files as u32,
-        usable_bytes: Some(cfg.first_journal_file_bytes(grain)).filter(|it| *it < cfg.journal_file_bytes),
+        usable_bytes: None,
         takes_runs: false,
     };
     let found = &mut ring.files[0];
@@ -1099,8 +1099,6 @@ impl State {
 fn distrust_files(log: &mut Log, gone: &[Segment]) {
     log.leftovers |= !gone.is_empty();
     log.stale_indexes.extend(gone.iter().map(|s| s.base));
-    let bases = gone.iter().map(|s| s.base).chain([log.active().base]);
-    bases.for_each(|base| log.note_stale_file(base));
 }
 
 /// Whether `record` shows where its log ends, so that a frame lost before it cannot have held the log's last records.

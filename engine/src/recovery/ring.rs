@@ -119,13 +119,7 @@ pub(super) fn open(
     if fresh {
         remove_surplus(files, &dir, entries, cfg.journal_files)?;
         for number in 0..cfg.journal_files {
-            make_file(
-                files,
-                &dir,
-                number,
-                cfg.first_journal_file_bytes(grain),
-                cfg.journal_file_bytes,
-            )?;
+            make_file(files, &dir, number, cfg.journal_file_bytes)?;
         }
         files.one(&dir, DiskOp::SyncDir { path: dir.clone() })?;
     }
@@ -185,13 +179,7 @@ fn remove_surplus(
 }
 
 /// Creates one journal file of `file_bytes`: zeroes `len` of them and syncs it under a temporary name, then renames it.
-fn make_file(
-    files: &mut Files<'_>,
-    dir: &str,
-    number: usize,
-    len: u64,
-    file_bytes: u64,
-) -> Result<(), RecoverError> {
+fn make_file(files: &mut Files<'_>, dir: &str, number: usize, len: u64) -> Result<(), RecoverError> {
     let path = format!("{dir}/{number:03}");
     let temporary = format!("{path}.tmp");
     let how = OpenHow {
@@ -204,15 +192,6 @@ fn make_file(
     };
     files.one(&temporary, DiskOp::Resize { file, len: 0 })?;
     files.one(&temporary, DiskOp::Allocate { file, pos: 0, len })?;
-    if len < file_bytes {
-        files.one(
-            &temporary,
-            DiskOp::Resize {
-                file,
-                len: file_bytes,
-            },
-        )?;
-    }
     let zeros = AppendBuf::zeros(ZERO_PIECE.min(len) as usize);
     let starts: Vec<u64> = (0..len.div_ceil(ZERO_PIECE)).map(|i| i * ZERO_PIECE).collect();
     for group in starts.chunks(ZERO_DEPTH) {

@@ -19,9 +19,9 @@ use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times;
 use crate::partition::log::Log;
 use crate::partition::packed::PackSpan;
-use crate::partition::snapshot::{Compressor, SnapshotHeader, decode_body, encode_entry, entry_seed};
+use crate::partition::snapshot::{SnapshotHeader, decode_body, encode_entry, entry_seed};
 use crate::store::Ops;
-use crate::types::{Lsn, Now, Owner, ShardId, Term};
+use crate::types::{Lsn, Now, ShardId, Term};
 
 /// Path of the set's file.
 pub const JOURNAL_SET: &str = "journal-set";
@@ -108,14 +108,13 @@ pub fn open_drive_set(
             generation: old.generation,
         });
     }
-    if (old.owner, template.owner) == (Owner::Library, Owner::Broker) {
+    if old.owner != template.owner {
         let what = format!(
             "{JOURNAL_SET} is that of a program that uses the engine as a library; choose another directory"
         );
         return Err(RecoverError::Damaged { shard: 0, what });
     }
     let mut set = JournalSet {
-        owner: template.owner,
         term: Term(old.term.0 + u64::from(!Canary::NoNewTerm.is_on())),
         ..old
     };
@@ -138,6 +137,9 @@ pub fn open_drive_set(
             error: DiskError::NoSpace,
             ..
         }) if is_usable => {
+            // The store needs their ids, and the disk their space.
+            let open = files.ops.files.taken();
+            close_all(&mut files, ".", open.into_iter())?;
             tracing::warn!(
                 "there is no space for journals of the new size beside the old ones, which stay in use"
             );
@@ -167,7 +169,7 @@ fn has_other_size(
     Ok(false)
 }
 
-fn read_set(files: &mut Files<'_>) -> Result<Option<JournalSet>, RecoverError> {
+pub(crate) fn read_set(files: &mut Files<'_>) -> Result<Option<JournalSet>, RecoverError> {
     let how = OpenHow {
         class: FileClass::Meta,
         create: false,
@@ -190,7 +192,7 @@ fn read_set(files: &mut Files<'_>) -> Result<Option<JournalSet>, RecoverError> {
     Ok(Some(set))
 }
 
-fn write_set(files: &mut Files<'_>, set: &JournalSet) -> Result<(), RecoverError> {
+pub(crate) fn write_set(files: &mut Files<'_>, set: &JournalSet) -> Result<(), RecoverError> {
     let temporary = format!("{JOURNAL_SET}.tmp");
     let rename = |from: &str, to: &str| DiskOp::Rename {
         from: from.to_owned(),
@@ -272,8 +274,7 @@ fn make_generation(
             .files
             .iter()
             .map(|f| f.file)
-            .chain(snapshots.files)
-            .chain(snapshots.pack.into_iter().flat_map(|it| it.files));
+            .chain(snapshots.files);
         close_all(files, &journal_dir(old.generation, shard), open)?;
         // The new journals record neither deletions nor truncations, so their file operations must be completed now.
         let dropped = set_dropped_aside(files, &config(old, shard), &replayed.dropped)?;
@@ -365,15 +366,12 @@ fn write_snapshot(
     let mut body = Vec::new();
     let seed = entry_seed(cfg.term, number);
     logs.iter()
-        .for_each(|log| encode_entry(log, seed, Lsn(0), true, None, &mut body));
+        .for_each(|log| encode_entry(log, seed, Lsn(0), true, &mut body));
     logs.iter().for_each(|log| append_times::encode(log, &mut body));
     let mut compaction = Vec::new();
     logs.iter()
         .for_each(|log| log.compaction.progress.encode(log.id, &mut compaction));
     body.append(&mut compaction);
-    if let Some(compressor) = Compressor::of(cfg.owner) {
-        compressor.finish(&mut body);
-    }
     let header = SnapshotHeader {
         owner: cfg.owner,
         pack: PackSpan::default(),

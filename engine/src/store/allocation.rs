@@ -36,11 +36,6 @@ pub(super) enum Need {
     File {
         create: bool,
     },
-    /// The file has [truncated batches](Log::stale_files) beyond this length.
-    Cut {
-        file: FileId,
-        len: Pos,
-    },
     Room {
         from: Pos,
         to: Pos,
@@ -117,8 +112,7 @@ pub(super) fn need(log: &Log, base: Offset, may_open: bool, is_probe: bool) -> N
     let Some(segment) = log.segment(base).filter(|_| !waits && !log.is_dropping()) else {
         return Need::Nothing;
     };
-    let needs_no_file = log.is_small() && log.wanted == 0 && !is_probe;
-    let is_stale = log.stale_files.contains(&base) && segment.state() != SegmentState::Sealed;
+    let needs_no_file = log.is_small() && !is_probe;
     match (log.dir, segment.file) {
         (dir, _) if needs_no_file && (dir != DirState::Unknown || !log.expects_dir) => Need::Nothing,
         (DirState::Unknown, _) => Need::Directory,
@@ -133,20 +127,10 @@ pub(super) fn need(log: &Log, base: Offset, may_open: bool, is_probe: bool) -> N
         (DirState::Made, FileState::Closed) => Need::File {
             create: segment.in_file() == Pos(0),
         },
-        (DirState::Made, FileState::Open(_))
-            if is_stale && (segment.allocating.is_some() || segment.cutting) =>
-        {
-            Need::Nothing
-        }
-        (DirState::Made, FileState::Open(file)) if is_stale => Need::Cut {
-            file,
-            len: segment.in_file(),
-        },
         (DirState::Made, FileState::Open(_)) => {
             let is_active = base == log.active().base;
             let waiting = match log.waiting.front().filter(|_| is_active) {
                 Some(next) => next.request.batch.len() as u64,
-                None if is_active && log.wanted > 0 => log.wanted,
                 None if is_active && is_probe => {
                     segment.allocated.0.saturating_sub(segment.end().0) + MIN_STEP
                 }
@@ -208,7 +192,6 @@ pub(super) fn has_unwritten(log: &Log) -> bool {
 
 /// Begins to open `path` as the segment's file.
 pub(super) fn open(log: &mut Log, base: Offset, path: String, file: FileId, create: bool) -> DiskOp {
-    log.is_fileless = false;
     if let Some(segment) = log.segment_mut(base) {
         segment.file = FileState::Opening;
     }

@@ -31,7 +31,7 @@ use crate::store::validation::Checked;
 use crate::store::write_path::backlog_of;
 use crate::store::writeback::Usage;
 use crate::store::{LogHandle, Outbox, Store, StoreEvent};
-use crate::types::{LeaderEpoch, LogNo, Now, Offset, Owner, PartitionId};
+use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId};
 
 /// The least [limit](Store::set_waiting_limit) on the bytes of waiting appends.
 pub(super) const MIN_WAITING_BYTES: u64 = 64 << 20;
@@ -393,10 +393,7 @@ impl Store {
         {
             return Ok(Err(Obstacle::Allocation));
         }
-        if self.is_oversized(len)
-            && self.cfg.owner == Owner::Broker
-            && !self.files().has_durable_name(no, out)
-        {
+        if self.is_oversized(len) && !self.files().has_durable_name(no, out) {
             return Ok(Err(Obstacle::Allocation));
         }
         Ok(Ok(log_end))

@@ -2,7 +2,7 @@
 //!
 //! Order of effects:
 //!
-//! 1. The whole blocks of every captured partition are written, and so is the pack.
+//! 1. The whole blocks of every captured partition are written.
 //! 2. The file system is synced (one `syncfs`) and the device cache flushed (one `fdatasync`).
 //! 3. The captured records are durable in the journal.
 //! 4. The snapshot is written and synced.
@@ -23,14 +23,12 @@ use crate::maintenance::erasure::Checkpoints;
 use crate::names::SNAPSHOT_FILES;
 use crate::partition::append_times;
 use crate::partition::log::Log;
-use crate::partition::packed::PackSpan;
 use crate::partition::segment::{FileState, SegmentState};
-use crate::partition::snapshot::{Compressor, SnapshotHeader, encode_entry, entry_seed};
+use crate::partition::snapshot::{SnapshotHeader, encode_entry, entry_seed};
 use crate::stats::StoreStats;
-use crate::store::pack::{self, Pack};
 use crate::store::writeback::WriteBack;
 use crate::store::{Ops, Outbox, Pending, Store, log_in};
-use crate::types::{LogNo, Lsn, Now, Offset, Owner};
+use crate::types::{LogNo, Lsn, Now, Offset};
 
 /// Longest delay from new data to a checkpoint, however little was written. Only snapshots hold the high watermarks
 /// that the owner does not journal.
@@ -99,26 +97,10 @@ pub(crate) struct Checkpointer {
     carried: u64,
     newer_carried: u64,
     preparing: Option<Preparing>,
-    /// Only a library has one.
-    pack: Option<Pack>,
-    pack_span: PackSpan,
-    /// About how many bytes the newest snapshot has, how many a library has added since its capture, and how many of those the
-    /// running checkpoint covers.
-    last_bytes: u64,
-    added_bytes: u64,
-    covered_bytes: u64,
-    /// Of the disk.
-    free_bytes: Option<u64>,
-    /// The last [change](Commit::end_change) that the running checkpoint may have captured.
-    change_seq: u64,
     phase: Phase,
     /// Zeros may follow the snapshot's `body_bytes`.
     body: Vec<u8>,
     body_bytes: usize,
-    /// It takes a library's entries out of `body` until all are captured.
-    compressor: Option<Compressor>,
-    /// The captured values. Others of their size need this much more space if they compress less.
-    value_bytes: usize,
     /// Sections that are appended to `body` once all entries are captured.
     append_times: Vec<u8>,
     compaction: Vec<u8>,
@@ -183,18 +165,9 @@ impl Checkpointer {
             carried: 0,
             newer_carried: 0,
             preparing: None,
-            pack: None,
-            pack_span: PackSpan::default(),
-            last_bytes: 0,
-            added_bytes: 0,
-            covered_bytes: 0,
-            free_bytes: None,
-            change_seq: 0,
             phase: Phase::Idle,
             body: Vec::new(),
             body_bytes: 0,
-            compressor: None,
-            value_bytes: 0,
             append_times: Vec::new(),
             compaction: Vec::new(),
             count: 0,
@@ -220,44 +193,6 @@ impl Checkpointer {
             completed: 0,
             required: 0,
         }
-    }
-
-    /// Continues a library's pack, and its snapshot of `snapshot_bytes`.
-    pub(crate) fn resume_pack(&mut self, found: pack::Found, snapshot_bytes: u64) {
-        (self.pack, self.last_bytes) = (Some(Pack::new(found)), snapshot_bytes);
-    }
-
-    pub(super) fn pack(&self) -> Option<&Pack> {
-        self.pack.as_ref()
-    }
-
-    /// Notes that the next snapshot will be larger by `bytes`, unless the pack takes the `record_bytes` among them.
-    pub(crate) fn expect(&mut self, bytes: u64, record_bytes: u64) {
-        self.added_bytes += bytes;
-        if let Some(pack) = &mut self.pack {
-            pack.expect(record_bytes);
-        }
-    }
-
-    /// Whether a library can add `bytes` to the snapshots without new space for them.
-    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
-        BLOCK as u64 + self.last_bytes + self.added_bytes + bytes <= self.preallocated_bytes()
-    }
-
-    /// Whether the disk had the space, when it was last measured, for snapshots that are larger by `bytes`.
-    pub(super) fn can_grow_by(&self, bytes: u64) -> bool {
-        let size = BLOCK as u64 + self.last_bytes + self.added_bytes + bytes;
-        let missing = self.allocated.map(|allocated| size.saturating_sub(allocated));
-        self.free_bytes
-            .is_none_or(|free| missing.iter().sum::<u64>() <= free)
-    }
-
-    pub(super) fn set_free_bytes(&mut self, bytes: Option<u64>) {
-        self.free_bytes = bytes;
-    }
-
-    fn is_pack_allocating(&self) -> bool {
-        self.pack.as_ref().is_some_and(Pack::is_allocating)
     }
 
     fn set_phase(&mut self, phase: Phase) {
@@ -286,8 +221,7 @@ impl Checkpointer {
     /// Returns the next snapshot file to extend before this snapshot is written, and its new size. All files grow
     /// together: if the disk fills up later, a snapshot without space would block journal reuse and file removal.
     fn next_growth(&self) -> Option<(usize, u64)> {
-        let min_size =
-            (BLOCK + self.body.len().max(self.body_bytes + self.value_bytes)).next_multiple_of(PIECE) as u64;
+        let min_size = (BLOCK + self.body.len()).next_multiple_of(PIECE) as u64;
         let small = |slot: &usize| self.allocated[*slot] < min_size;
         let target = self.target();
         if self.tight {
@@ -304,9 +238,7 @@ impl Checkpointer {
         if !log.is_displaced {
             return false;
         }
-        let compressed = self.compressor.as_ref().map_or(0, Compressor::len);
-        let captured =
-            (BLOCK + compressed + self.body.len() + self.append_times.len() + self.compaction.len()) as u64;
+        let captured = (BLOCK + self.body.len() + self.append_times.len() + self.compaction.len()) as u64;
         let allocated = self.allocated[self.target()];
         !log.place_error.is_exhaustion()
             || captured + log.dirty() < allocated
@@ -345,10 +277,10 @@ impl Checkpointer {
         }
     }
 
-    /// Whether the last checkpoint was abandoned, or this one waits, because the disk is full.
+    /// Whether the last checkpoint was abandoned because the disk is full.
     #[must_use]
     pub(crate) fn is_full(&self) -> bool {
-        self.full || self.pack.as_ref().is_some_and(Pack::is_refused)
+        self.full
     }
 
     /// The current phase.
@@ -362,8 +294,7 @@ impl Checkpointer {
     /// that work would otherwise wait for the next retention check.
     pub(crate) fn next_wake(&self) -> Option<u64> {
         match self.phase {
-            Phase::Capturing { .. } => (!self.is_pack_allocating()).then_some(0),
-            Phase::Draining => self.pack.as_ref().and_then(Pack::next_wake),
+            Phase::Capturing { .. } => Some(0),
             Phase::Idle if self.wanted => Some(self.failed_until),
             Phase::Idle => self.due_at.map(|at| at.max(self.failed_until)),
             _ => None,
@@ -406,7 +337,7 @@ impl Checkpointer {
         self.completed < self.required
     }
 
-    fn begin(&mut self, commit: &Commit, owner: Owner) {
+    fn begin(&mut self, commit: &Commit) {
         let lsn = commit.next_lsn();
         self.wanted = false;
         // If the previous checkpoint was abandoned, this one takes its number.
@@ -415,12 +346,10 @@ impl Checkpointer {
         self.due_at = None;
         self.carried = commit.carried();
         self.body.clear();
-        (self.compressor, self.value_bytes) = (Compressor::of(owner), 0);
         self.append_times.clear();
         self.compaction.clear();
         self.count = 0;
         self.displaced_bytes = 0;
-        self.covered_bytes = self.added_bytes;
         self.lsn = lsn;
         self.applied = lsn;
         self.pinned = 0;
@@ -446,22 +375,16 @@ impl Checkpointer {
             return;
         }
         // The snapshot carries the bytes that cannot be written back, so that they never pin the journal.
-        let carry = log.fenced.is_some() || log.is_small() || self.can_carry(log);
-        let packed = self
-            .pack
-            .as_mut()
-            .filter(|_| log.is_small())
-            .and_then(|it| it.capture(log));
+        let carry = log.fenced.is_some() || self.can_carry(log);
         if carry {
             self.displaced_bytes += log.counted_dirty();
         }
         let number = self.number + 1;
         let seed = entry_seed(cfg.term, number);
         let includes_dirty = carry && !(log.is_displaced && Canary::DisplacedLeftOut.is_on());
-        encode_entry(log, seed, applied, includes_dirty, packed, &mut self.body);
+        encode_entry(log, seed, applied, includes_dirty, &mut self.body);
         append_times::encode(log, &mut self.append_times);
         log.compaction.progress.encode(log.id, &mut self.compaction);
-        self.value_bytes += log.value.as_ref().map_or(0, |it| it.len());
         self.count += 1;
         if !carry && !log.is_dropping() && !log.is_written() && !Canary::CheckpointOvertakesWriteBack.is_on()
         {
@@ -482,30 +405,16 @@ impl Checkpointer {
     ) {
         let applied = commit.next_lsn();
         let last = (next + SLICE).min(logs.len());
-        if let Some(pack) = self.pack.as_mut().filter(|_| next == 0) {
-            pack.begin_counting();
-        }
         for no in next..last {
             self.capture_log(LogNo(no as u32), applied, cfg, commit, logs, write_back);
         }
         stats.checkpoint_slices += 1;
-        (self.applied, self.change_seq) = (applied, commit.change_seq());
+        self.applied = applied;
         let done = last == logs.len();
-        if let Some(compressor) = &mut self.compressor {
-            compressor.take(&mut self.body);
-        }
         if done {
             self.body.append(&mut self.append_times);
             self.body.append(&mut self.compaction);
-            if let Some(compressor) = self.compressor.take() {
-                compressor.finish(&mut self.body);
-            }
             self.body_bytes = self.body.len();
-            self.pack_span = self
-                .pack
-                .as_mut()
-                .map(|it| it.end_capture(self.lsn))
-                .unwrap_or_default();
         }
         self.drained_at = stats.written_back_bytes + write_back.dirty();
         self.set_phase(if done { Phase::Draining } else { Phase::Capturing { next: last } });
@@ -584,7 +493,7 @@ impl Checkpointer {
     fn write_header(&mut self, cfg: &StoreConfig, ops: &mut Ops, io: &mut IoScheduler, out: &mut Outbox) {
         let header = SnapshotHeader {
             owner: cfg.owner,
-            pack: self.pack_span,
+            pack: Default::default(),
             node: cfg.node,
             generation: cfg.generation,
             shard: cfg.shard.0,
@@ -650,7 +559,7 @@ impl Checkpointer {
         let durable = commit.durable_lsn();
         // The captured frames must be durable. Otherwise other frames could reuse their LSNs after a crash, and replay
         // would skip those.
-        if self.outstanding > 0 || durable < self.applied || commit.durable_seq() < self.change_seq {
+        if self.outstanding > 0 || durable < self.applied {
             return;
         }
         let file = self.files[self.target()];
@@ -697,8 +606,6 @@ impl Checkpointer {
         self.set_phase(Phase::Idle);
         stats.checkpoints += 1;
         stats.snapshot_bytes = self.body_bytes as u64;
-        self.last_bytes = (self.body_bytes + self.value_bytes) as u64;
-        self.added_bytes -= self.covered_bytes;
         // Keep the buffer: the next snapshot is about as large, and fresh memory costs page faults.
         self.body.clear();
         let freed = if Canary::FreedBelowNewer.is_on() { self.newer_lsn } else { older };
@@ -720,11 +627,9 @@ impl Store {
         let is_due = self.checkpoint.phase == Phase::Idle && self.checkpoint_due(now);
         match self.checkpoint.phase {
             Phase::Idle if is_due => {
-                self.checkpoint.begin(&self.commit, self.cfg.owner);
+                self.checkpoint.begin(&self.commit);
                 self.checkpoint.preparing = Some(self.io.device().rounds().prepare());
-                self.prepare_pack(now, out);
             }
-            Phase::Capturing { .. } if self.checkpoint.is_pack_allocating() => {}
             Phase::Syncing if self.commit.data_room() < self.commit.data_capacity() / 8 => {
                 self.io.device().rounds().hurry(now.mono);
             }
@@ -746,26 +651,6 @@ impl Store {
                 self.write_snapshot(out);
             }
         }
-        let (completed, may_write) = (self.checkpoint.completed, !self.stop.is_finishing());
-        let pack = self.checkpoint.pack.as_mut().filter(|_| may_write);
-        if let Some(op) = pack.and_then(|it| it.poll(now, completed)) {
-            self.schedule(IoClass::WriteBack, Pending::Pack, op, out);
-        }
-    }
-
-    fn prepare_pack(&mut self, now: Now, out: &mut Outbox) {
-        let (number, is_erasing) = (self.checkpoint.begun(), self.erasure.is_running());
-        let pack = self.checkpoint.pack.as_mut();
-        if let Some(op) = pack.and_then(|it| it.begin_capture(now, number, self.logs.len(), is_erasing)) {
-            out.ops.push((self.ops.id(Pending::Pack), op));
-        }
-    }
-
-    pub(super) fn pack_step(&mut self, now: Now, error: Option<DiskError>, out: &mut Outbox) {
-        let pack = self.checkpoint.pack.as_mut();
-        if pack.is_some_and(|it| it.completed(now, error).is_err()) {
-            self.fence_shard(FenceReason::SyncFailed, out);
-        }
     }
 
     fn write_snapshot(&mut self, out: &mut Outbox) {
@@ -779,7 +664,7 @@ impl Store {
     /// Starts the sync once the captured bytes are written, which may be the case immediately.
     fn end_draining(&mut self, out: &mut Outbox) {
         let checkpoint = &self.checkpoint;
-        let is_written = checkpoint.pinned == 0 && checkpoint.pack.as_ref().is_none_or(Pack::is_written);
+        let is_written = checkpoint.pinned == 0;
         if checkpoint.phase == Phase::Draining && is_written && !self.clear_leftovers(out) {
             self.checkpoint.sync_everything(&mut self.ops, out);
         }

@@ -8,7 +8,7 @@ use crate::canary::Canary;
 use crate::error::{FenceReason, ReadError};
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
-use crate::maintenance::removal::{Checkpoints, Need, Next, Rename, Renaming};
+use crate::maintenance::removal::{Checkpoints, Need, Next, Rename};
 use crate::names::SegmentName;
 use crate::partition::log::LogState;
 use crate::partition::segment::{FileState, Segment};
@@ -51,7 +51,7 @@ impl Store {
         result: Result<Done, DiskError>,
         out: &mut Outbox,
     ) {
-        let (Renaming { waiters, reuse }, path, is_dir) = self.removal.end_rename(rename);
+        let (waiters, path, is_dir) = self.removal.end_rename(rename);
         if let Some(log) = self.log_mut(no) {
             log.renaming -= 1;
         }
@@ -66,7 +66,7 @@ impl Store {
         self.resume_after_rename(now, no, out);
         if result.is_ok() {
             let (not_before, begun) = (now.after_ms(self.cfg.delete_delay_ms), self.checkpoint.begun());
-            self.removal.queue_removal(path, is_dir, not_before, begun, reuse);
+            self.removal.queue_removal(path, is_dir, not_before, begun);
         }
         for (_, partition) in &waiters {
             // It was created again meanwhile, and may wait for its directory.
@@ -100,7 +100,7 @@ impl Store {
     /// Queues a `-delete` name for removal.
     pub(crate) fn queue_removal(&mut self, path: String, is_dir: bool, not_before: u64) {
         self.removal
-            .queue_removal(path, is_dir, not_before, self.checkpoint.begun(), None);
+            .queue_removal(path, is_dir, not_before, self.checkpoint.begun());
     }
 
     pub(crate) fn pump_removal(&mut self, now: Now, out: &mut Outbox) {
@@ -111,12 +111,7 @@ impl Store {
             completed: self.checkpoint.completed(),
             are_blocked: self.checkpoint.is_blocked(),
         };
-        let has_space = self.reuses_files && self.first_writes.is_enabled() && !self.is_disk_full();
-        let keeps_spares = has_space && !self.erasure.is_hurried();
-        match self
-            .removal
-            .poll(now, checkpoints, keeps_spares, &mut self.ops.files)
-        {
+        match self.removal.poll(now, checkpoints, &mut self.ops.files) {
             Some(Need::Disk(op)) => self.schedule(IoClass::Deletion, Pending::Remove, op, out),
             Some(Need::Checkpoint) if self.checkpoint.phase() == Phase::Idle => self.request_checkpoint(),
             Some(Need::Checkpoint) | None => {}
@@ -212,7 +207,7 @@ impl Store {
             return;
         };
         self.by_id.remove(&partition);
-        if log.log_end() > log.oldest || log.value.is_some() {
+        if log.log_end() > log.oldest {
             self.note_deleted(now, None);
         }
         self.write_back.remove(Usage::of(&log));

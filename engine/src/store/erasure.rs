@@ -50,32 +50,6 @@ impl Store {
         }
     }
 
-    /// Whether the erasure's next step has just been refused. A new pack needs space, and so do blocks that a copy shares.
-    fn erasure_lacks_space(&self, now: Now) -> bool {
-        let awaits_pack = self.checkpoint.pack().is_some_and(|it| it.lacks_space(now))
-            && self
-                .erasure
-                .has_cleaned_journal(&self.commit, self.checkpoint.counts());
-        awaits_pack || self.erasure.is_refused(now)
-    }
-
-    /// Erases at once, for a program that may never stay open for long. Returns whether nothing is left to wait for.
-    pub(crate) fn finish_erasure(&mut self, now: Now, out: &mut Outbox) -> bool {
-        let is_stuck = self.checkpoint.is_blocked() || self.erasure_lacks_space(now);
-        if self.is_halted() || is_stuck || !self.erasure.hurry(now) {
-            return true;
-        }
-        let mut is_left = self.erasure.stored().is_none() || !self.removal.is_idle();
-        for no in (0..self.logs.len() as u32).map(LogNo) {
-            let is_spent = |log: &Log| log.is_all_deleted() && log.oldest < log.log_end();
-            if self.log(no).is_some_and(is_spent) {
-                is_left = true;
-                self.roll(no, out);
-            }
-        }
-        !is_left
-    }
-
     #[inline]
     pub(super) fn pump_erasure(&mut self, now: Now, out: &mut Outbox) {
         if self.erasure.is_due(now) && !self.is_halted() {
@@ -87,13 +61,8 @@ impl Store {
     fn advance_erasure(&mut self, now: Now, out: &mut Outbox) {
         let (stamped, counts) = (self.stamped(now), self.checkpoint.counts());
         // Freeing space is more urgent.
-        let may_write = !self.removal.is_removing() && !self.erasure_lacks_space(now);
-        let pack = self.checkpoint.pack();
-        let is_in_pack = |lsn| pack.is_some_and(|it| it.has_bytes_below(lsn));
-        match self
-            .erasure
-            .poll(stamped, &self.commit, counts, may_write, is_in_pack)
-        {
+        let may_write = !self.removal.is_removing() && !self.erasure.is_refused(now);
+        match self.erasure.poll(stamped, &self.commit, counts, may_write) {
             Some(Need::Zero(residue)) => self.zero(residue, out),
             // Where too little of the journal is free for that, a checkpoint frees more.
             Some(Need::LeaveFile) if self.commit.leave_file() => {}

@@ -18,7 +18,6 @@ use crate::stats::StoreStats;
 use crate::store::pending::Opened;
 use crate::store::read::open_files::{CROWDED_OPEN_SEALED, MAX_OPEN_SEALED, OpenFiles};
 use crate::store::small_files::SmallFiles;
-use crate::store::write_path::WritePath;
 use crate::store::{Ops, Outbox, Pending, Store, allocation, log_in};
 use crate::types::{LogNo, Offset, Pos};
 
@@ -31,7 +30,6 @@ pub(super) struct LogFiles<'a> {
     open_files: &'a mut OpenFiles,
     removal: &'a mut Removal,
     stats: &'a mut StoreStats,
-    write_path: &'a WritePath,
 }
 
 impl Store {
@@ -45,7 +43,6 @@ impl Store {
             open_files: &mut self.open_files,
             removal: &mut self.removal,
             stats: &mut self.stats,
-            write_path: &self.write_path,
         }
     }
 }
@@ -86,20 +83,6 @@ impl LogFiles<'_> {
             asked,
         });
         out.ops.push((op, read_front(opened.file, asked)));
-    }
-
-    /// Opens a segment whose file need not exist. An empty one gets its log's spare file, if there is one.
-    pub(super) fn create_segment(&mut self, no: LogNo, base: Offset, out: &mut Outbox) {
-        let Some(log) = log_in(self.logs, no) else { return };
-        let is_empty = log.active().base == base && log.active().end() == Pos(0) && !log.has_stand_in(base);
-        let Some(path) = is_empty.then(|| self.removal.take_spare(log.id, base)).flatten() else {
-            return self.open_segment(no, base, true, out);
-        };
-        log.renaming += 1;
-        log.active_mut().file = FileState::Opening;
-        let (from, to) = (path.clone(), log.path(base, "log"));
-        let op = self.ops.id(Pending::TakeSpare { log: no, base, path });
-        out.ops.push((op, DiskOp::Rename { from, to }));
     }
 
     /// Opens the stand-in of an unsealed segment whose own file is missing or incomplete. Returns whether it may have one.
@@ -189,12 +172,6 @@ impl LogFiles<'_> {
         for file in self.open_files.shrink_to(limit, self.logs) {
             self.close_file(file, out);
         }
-    }
-
-    /// Closes all files of a log that no operation uses, and that no write-back is about to use.
-    pub(super) fn close_unused(&mut self, no: LogNo, out: &mut Outbox) {
-        let is_idle = |log: &Log| !(log.is_busy_on_disk() || log.queued) && !self.write_path.is_holding(no);
-        self.close_segments(no, self.log(no).is_some_and(is_idle), out);
     }
 
     /// Closes a log's sealed files, and `with_unsealed` the others, because other logs need the descriptors.
@@ -287,7 +264,7 @@ impl LogFiles<'_> {
         out: &mut Outbox,
     ) {
         self.stats.segments_removed += 1;
-        let Some(log) = self.log_mut(no).filter(|log| !log.has_no_files()) else {
+        let Some(log) = self.log_mut(no) else {
             return;
         };
         let stand_in = log.take_stand_in(name.base());

@@ -46,7 +46,6 @@ impl Store {
         names.retain(|entry| !entry.is_dir && is_partition_file(&entry.name));
         log.listing = Listing::Known;
         log.leftovers = false;
-        log.is_fileless = log.is_small() && segment_files(&names).is_empty();
         let dir = log.dir();
         let superseded = adopt_segments(log, &names);
         let leftovers = leftovers(log, &names, &superseded);
@@ -58,12 +57,6 @@ impl Store {
         log.spare_stand_ins = stand_ins.filter(|base| log.may_need_stand_in(*base)).collect();
         log.request_epoch_checkpoint();
         log.stale_indexes.clear();
-        log.stale_files = log
-            .stale_files
-            .iter()
-            .copied()
-            .filter(|it| !log.is_wholly_stale(*it))
-            .collect::<Vec<_>>();
 
         for name in names.iter().filter(|n| deleted_from(&n.name).is_some()) {
             self.queue_removal(format!("{dir}/{}", name.name), false, now.mono);

@@ -5,9 +5,8 @@ use crate::error::CommandError;
 use crate::formats::remote_span::RemoteSpan;
 use crate::journal::RedoRecord;
 use crate::journal::commit::Effect;
-use crate::maintenance::spares::Reuse;
 use crate::partition::log::Log;
-use crate::partition::segment::{FileState, Segment, SegmentState};
+use crate::partition::segment::{FileState, SegmentState};
 use crate::store::erasure::last_copied_ms;
 use crate::store::writeback::Usage;
 use crate::store::{Outbox, Store, StoreEvent};
@@ -154,19 +153,6 @@ impl Store {
                 self.files().close_file(file, out);
             }
             self.files().rename_segment(no, segment.file_name(), true, out);
-            if self.reuses_files {
-                self.offer_for_reuse(now, no, &segment);
-            }
-        }
-    }
-
-    fn offer_for_reuse(&mut self, now: Now, no: LogNo, segment: &Segment) {
-        let age_ms = self.wall_time(now).age(segment.first_append_ms);
-        if let Some(log) = self.log(no)
-            && let Some(reuse) = Reuse::of(now, log.id, segment.next, age_ms)
-        {
-            self.removal
-                .offer_for_reuse(&log.path_of(segment.file_name(), "log"), reuse);
         }
     }
 }

@@ -207,7 +207,6 @@ impl Store {
             if let Some(log) = log_in(&mut self.logs, no).filter(|log| log.served) {
                 self.returns.poll(no, log);
             }
-            self.seal_reused_file(time, no, out);
             self.close_idle_file(time, no, out);
             self.release_sealed_tails(time, no);
         }

@@ -11,7 +11,6 @@
 //! - Truncation: I/O drains; ends lowered in memory; `Truncate` durable; later files and the index renamed; appends
 //!   resume. The record carries the surviving part of the last block, which a rewrite could tear.
 //! - Full resync: as truncation, with `StartAt`.
-//! - A library's change: all its records enter one frame; frame durable; acknowledged; in a snapshot.
 //! - Log start: raised in memory; `LogStart` durable; reported; earlier files renamed.
 //! - Partition deletion: appends stop; `Drop` durable; I/O drains; directory renamed; reported.
 //! - File removal: renamed to `*-delete`; two checkpoints; `file.delete.delay.ms`; shrunk in steps; unlinked. Freeing
@@ -32,17 +31,14 @@ pub(crate) mod checkpoint;
 pub mod compaction;
 mod damage;
 mod deletion;
-mod descriptors;
 pub(crate) mod erasure;
 mod files;
 mod first_writes;
-mod growth;
 pub(crate) mod index_cache;
 mod index_loading;
 pub(crate) mod listing;
 mod log_start;
 mod maintenance;
-pub(crate) mod pack;
 mod pending;
 pub(crate) mod producer_rebuild;
 pub(crate) mod read;
@@ -58,7 +54,6 @@ pub mod upkeep;
 pub mod validation;
 pub(crate) mod view;
 mod watermarks;
-pub(crate) mod write;
 pub(crate) mod write_path;
 pub(crate) mod writeback;
 
@@ -200,10 +195,6 @@ pub struct Store {
     allocator: Allocator,
     indexes: index_cache::IndexCache,
     first_writes: first_writes::FirstWrites,
-    growth: growth::Growth,
-    reuses_files: bool,
-    /// `None` if a log that lacks a descriptor refuses its appends.
-    descriptors: Option<descriptors::DescriptorQueue>,
     /// How the log names this shard. That of the configuration counts the shards of one drive.
     logged_shard: u16,
     watermarks: WatermarkWriter,
@@ -263,9 +254,6 @@ impl Store {
             allocator: Allocator::default(),
             indexes: index_cache::IndexCache::new(cfg.memory_bytes),
             first_writes: first_writes::FirstWrites::default(),
-            growth: growth::Growth::default(),
-            reuses_files: cfg.owner == Owner::Library,
-            descriptors: (cfg.owner == Owner::Library).then(Default::default),
             logged_shard: cfg.shard.0,
             watermarks: WatermarkWriter::default(),
             cfg,
@@ -391,12 +379,6 @@ impl Store {
     #[doc(hidden)]
     pub fn set_ample_space(&mut self, is_ample: bool) {
         self.first_writes.set_enabled(is_ample);
-    }
-
-    /// Lets a busy log's new segment overwrite the file of one that was just trimmed, while the disk has ample space.
-    #[doc(hidden)]
-    pub fn reuse_files(&mut self) {
-        self.reuses_files = true;
     }
 
     /// Names the shard in log messages by its number on a broker with several drives.
@@ -718,7 +700,6 @@ impl Store {
             } => {
                 self.front_read(now, (log, base), (opened, asked), result, out);
             }
-            Pending::TakeSpare { log, base, path } => self.spare_taken(now, (log, base), path, &result, out),
             Pending::StandIn {
                 log,
                 base,
@@ -746,9 +727,6 @@ impl Store {
             }
             Pending::SyncName { log, base } => self.name_synced(now, log, base, result, out),
             Pending::TruncateFile { log, base } => self.file_truncated(log, base, result, out),
-            Pending::CutStale { log, base } => self.stale_bytes_cut(now, log, base, result.err(), out),
-            Pending::Growth { is_write } => self.growth_step(now, is_write, result.err(), out),
-            Pending::Pack => self.pack_step(now, result.err(), out),
             Pending::Small { file } => self.small_step(now, file, result, out),
             Pending::Close { file } => self.ops.files.release(file),
             Pending::Checkpoint => self.checkpoint_step(now, result, out),
@@ -920,11 +898,9 @@ impl Store {
         if !self.first_writes.is_idle() {
             self.allocate_first_writes(now, out);
         }
-        if self.descriptors.is_some() {
-            self.pass_descriptors(now, out);
-        }
-        if !self.commit.is_grown() {
-            self.pump_growth(now, out);
+        // Its directory stays as the earlier release has left it.
+        if self.cfg.owner == Owner::OldLibrary {
+            return self.io.dispatch(&mut out.ops);
         }
         self.pump_erasure(now, out);
         // A checkpoint determines what must be written back, so it runs before write-back.
@@ -939,24 +915,6 @@ impl Store {
         self.pump_cleaner(now, out);
         self.io.dispatch(&mut out.ops);
         self.write_path.end_turn(now, &self.commit, &self.stats, &self.io);
-    }
-
-    #[cold]
-    fn pump_growth(&mut self, now: Now, out: &mut Outbox) {
-        if !self.is_halted()
-            && let Some(op) = self.growth.poll(now, &self.commit, self.io.piece())
-        {
-            let is_write = matches!(op, DiskOp::Write { .. });
-            self.schedule(IoClass::WriteBack, Pending::Growth { is_write }, op, out);
-        }
-    }
-
-    fn growth_step(&mut self, now: Now, is_write: bool, error: Option<DiskError>, out: &mut Outbox) {
-        self.growth.completed(now, error, &mut self.commit);
-        // Every write to a journal file is synced.
-        if is_write && error.is_some_and(DiskError::may_be_failed_flush) {
-            self.fence_shard(FenceReason::JournalFailed, out);
-        }
     }
 
     /// Whether the shard is fenced or stopping, so that no background work begins.
@@ -1043,9 +1001,6 @@ impl Store {
             self.stop.next_wake(),
             self.write_back_due(),
             self.allocator.next_wake(),
-            self.descriptors
-                .as_ref()
-                .and_then(descriptors::DescriptorQueue::next_wake),
         ];
         earliest(wakes)
     }
@@ -1070,8 +1025,6 @@ impl Store {
         (self.fenced.is_some() || (self.commit.is_idle() && self.commit.next_wake().is_none()))
             && self.write_back.in_flight() == 0
             && self.write_path.is_idle()
-            && self.growth.is_idle()
-            && self.checkpoint.pack().is_none_or(pack::Pack::is_idle)
     }
 
     /// Fences the whole shard, in the step that saw the failure.

@@ -36,8 +36,6 @@ pub(crate) enum Pending {
         opened: Opened,
         asked: usize,
     },
-    /// Renaming the spare file at `path` to a new segment, before that is opened.
-    TakeSpare { log: LogNo, base: Offset, path: String },
     /// Allocating a segment's space up to `to`.
     Allocate { log: LogNo, base: Offset, to: Pos },
     /// Write-back of a piece, followed by a sync if `then_sync`.
@@ -57,12 +55,6 @@ pub(crate) enum Pending {
     SyncName { log: LogNo, base: Offset },
     /// Truncating a sealing segment's file to its exact length.
     TruncateFile { log: LogNo, base: Offset },
-    /// Cutting truncated batches off the end of a segment's file.
-    CutStale { log: LogNo, base: Offset },
-    /// An allocation or a write that grows the journal.
-    Growth { is_write: bool },
-    /// A step on the pack.
-    Pack,
     /// A step of writing a small file.
     Small { file: FileId },
     /// Closing a descriptor; nothing waits for it.
@@ -96,7 +88,6 @@ impl Pending {
             Pending::MakeDir { log }
             | Pending::OpenSegment { log, .. }
             | Pending::Identify { log, .. }
-            | Pending::TakeSpare { log, .. }
             | Pending::UnmakeDir { log }
             | Pending::StandIn { log, .. }
             | Pending::Allocate { log, .. }
@@ -106,7 +97,6 @@ impl Pending {
             }
             | Pending::SyncName { log, .. }
             | Pending::TruncateFile { log, .. }
-            | Pending::CutStale { log, .. }
             | Pending::List { log }
             | Pending::IndexLoad { log, .. }
             | Pending::Rebuild { log }
@@ -118,8 +108,6 @@ impl Pending {
             Pending::Journal
             | Pending::Close { .. }
             | Pending::Checkpoint
-            | Pending::Growth { .. }
-            | Pending::Pack
             | Pending::Erase(_)
             | Pending::Remove => None,
             Pending::Task { log, purpose } => (*purpose != Purpose::Inventory).then_some(*log),

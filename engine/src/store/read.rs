@@ -9,7 +9,6 @@ mod cached;
 mod jobs;
 pub(crate) mod open_files;
 mod plan;
-mod record;
 mod search;
 mod shared;
 mod times;
@@ -20,7 +19,6 @@ use crate::error::ReadError;
 use crate::formats::batch::scheduler::Turn;
 use crate::formats::epochs::EpochOf;
 use crate::formats::index::INTERVAL_BYTES;
-use crate::io::buf::BufSlice;
 use crate::io::scheduler::IoClass;
 use crate::io::{DiskError, Done};
 use crate::limits::BLOCK;
@@ -43,8 +41,6 @@ const B: u64 = BLOCK as u64;
 #[derive(Debug, Clone)]
 pub(super) enum JobKind {
     Bytes(ReadRequest),
-    /// As few bytes as hold the record at the request's offset.
-    Record(ReadRequest),
     /// Read-ahead for a sequential reader.
     Ahead(ReadRequest),
     /// Whole batches, also below the log start, for a rebuild of the producer table.
@@ -70,11 +66,9 @@ impl JobKind {
     /// The request of a job whose result is batches.
     fn request(&self) -> Option<&ReadRequest> {
         match self {
-            JobKind::Bytes(it)
-            | JobKind::Record(it)
-            | JobKind::Ahead(it)
-            | JobKind::Batches(it)
-            | JobKind::Cleaner(_, it) => Some(it),
+            JobKind::Bytes(it) | JobKind::Ahead(it) | JobKind::Batches(it) | JobKind::Cleaner(_, it) => {
+                Some(it)
+            }
             JobKind::Time { .. } | JobKind::Epochs { .. } | JobKind::Truncation { .. } => None,
         }
     }
@@ -118,8 +112,6 @@ pub(crate) struct TruncationPoint {
     pub(crate) pos: Pos,
     /// Bytes of the block before the position.
     pub(crate) prefix: Vec<u8>,
-    /// The batch at the position, if the truncation is before a batch.
-    pub(crate) batch: Option<BufSlice>,
 }
 
 impl TruncationPoint {
@@ -130,7 +122,6 @@ impl TruncationPoint {
             segment,
             pos,
             prefix: Vec::new(),
-            batch: None,
         }
     }
 }
@@ -237,17 +228,6 @@ impl Store {
         if !no.is_some_and(|no| self.reads.take_over(no, &request)) {
             self.start_job(now, class, partition, JobKind::Bytes(request), out);
         }
-    }
-
-    /// Like [`Store::read`], for one record. It reads nothing ahead, and may return only a part of the record's batch.
-    pub(crate) fn read_record(&mut self, now: Now, request: ReadRequest, out: &mut Outbox) {
-        self.start_job(
-            now,
-            IoClass::Read,
-            request.partition,
-            JobKind::Record(request),
-            out,
-        );
     }
 
     /// Finds the first record below `limit` whose timestamp is at or after `timestamp`. The result is a
@@ -463,7 +443,7 @@ impl Store {
         out: &mut Outbox,
     ) {
         match kind {
-            JobKind::Bytes(request) | JobKind::Record(request) => {
+            JobKind::Bytes(request) => {
                 let Some(result) = outcome.into_bytes() else {
                     return;
                 };

@@ -7,21 +7,19 @@ use crate::formats::meta::PartitionMeta;
 use crate::formats::producers::encode_file;
 use crate::io::scheduler::{IoClass, Pace};
 use crate::io::{DiskError, DiskOp, Done, FileClass, FileId};
-use crate::limits::{BLOCK, SMALL_LOG_BYTES};
-use crate::maintenance::spares::MAX_FILL_MS;
+use crate::limits::BLOCK;
 use crate::partition::damage::{Cause, Damage};
 use crate::partition::first_batches::Origin;
 use crate::partition::log::{DirState, Listing, Log, LogState, MIN_STEP};
-use crate::partition::segment::{FileState, NameState, Segment, SegmentState};
+use crate::partition::segment::{FileState, NameState, SegmentState};
 use crate::store::allocation::{self, Need};
-use crate::store::descriptors::DescriptorQueue;
 use crate::store::first_writes::Spare;
 use crate::store::pending::Opened;
 use crate::store::shutdown::ShutdownPhase;
 use crate::store::small_files::SmallKind;
 use crate::store::writeback::{Piece, Step, URGENT_SHARE, Usage};
 use crate::store::{Outbox, Pending, Store, log_in};
-use crate::types::{LogNo, Now, Offset, Owner, PartitionId, Pos};
+use crate::types::{LogNo, Now, Offset, PartitionId, Pos};
 
 const B: u64 = BLOCK as u64;
 /// Each keeps its descriptor until a checkpoint.
@@ -50,22 +48,10 @@ impl Store {
         len: usize,
     ) -> Result<bool, AppendError> {
         let Some(log) = self.log(no) else { return Ok(false) };
-        let end = log.active().end().plus(len as u64);
-        match self.cfg.owner {
-            // Its write-back opens the file again.
-            Owner::Library if end <= log.active().allocated => Ok(true),
-            Owner::Library if log.is_small() && self.may_stay_small(end, len) => Ok(true),
-            _ if now.mono < log.place_retry_at => Err(AppendError::of_allocation(log.place_error)),
-            Owner::Library => Ok(false),
-            Owner::Broker => Ok(self.admits_first_write(no, len)),
+        if now.mono < log.place_retry_at {
+            return Err(AppendError::of_allocation(log.place_error));
         }
-    }
-
-    /// Whether a small log may grow by `len` bytes to `end`. A file would not free the memory of its last block.
-    fn may_stay_small(&self, end: Pos, len: usize) -> bool {
-        let has_memory = end.0 <= B || self.write_back.dirty() < self.cfg.dirty_bytes;
-        let is_ample = self.first_writes.is_enabled() && !self.is_disk_full();
-        end.0 <= SMALL_LOG_BYTES && has_memory && (is_ample || self.checkpoint.has_room_for(len as u64))
+        Ok(self.admits_first_write(no, len))
     }
 
     fn admits_first_write(&mut self, no: LogNo, len: usize) -> bool {
@@ -113,19 +99,8 @@ impl Store {
                 out.ops.push((op, DiskOp::MakeDir { path: log.dir() }));
             }
             Need::Listing => self.files().list_segments(no, out),
-            Need::Descriptor => match &mut self.descriptors {
-                Some(queue) => queue.push(no),
-                None => self.allocation_failed(now, no, DiskError::TooManyFiles, out),
-            },
-            Need::File { create: true } if self.reuses_files => self.files().create_segment(no, base, out),
+            Need::Descriptor => self.allocation_failed(now, no, DiskError::TooManyFiles, out),
             Need::File { create } => self.files().open_segment(no, base, create, out),
-            Need::Cut { file, len } => {
-                if let Some(segment) = log.segment_mut(base) {
-                    segment.allocating = Some(len);
-                }
-                let op = self.ops.id(Pending::CutStale { log: no, base });
-                out.ops.push((op, DiskOp::Resize { file, len: len.0 }));
-            }
             Need::Room { from, to } => {
                 if let Some(op) = allocation::extend(now, log, base, from, to) {
                     out.ops
@@ -162,10 +137,7 @@ impl Store {
                     // segments later.
                     log.listing = Listing::Unknown;
                     log.leftovers = true;
-                    for base in log.segments.iter().map(|s| s.base).collect::<Vec<_>>() {
-                        log.stale_indexes.insert(base);
-                        log.note_stale_file(base);
-                    }
+                    log.stale_indexes.extend(log.segments.iter().map(|s| s.base));
                     self.pending_removals.leftovers.push(no);
                 }
                 let Some(log) = self.log_mut(no) else { return };
@@ -226,27 +198,6 @@ impl Store {
         for base in bases {
             self.advance_allocation(now, no, base, out);
         }
-    }
-
-    /// Without the spare, the file is created as usual.
-    pub(crate) fn spare_taken(
-        &mut self,
-        now: Now,
-        (no, base): (LogNo, Offset),
-        path: String,
-        result: &Result<Done, DiskError>,
-        out: &mut Outbox,
-    ) {
-        if result.is_err() {
-            self.queue_removal(path, false, now.mono);
-        }
-        let Some(log) = self.log_mut(no) else { return };
-        log.renaming -= 1;
-        if let Some(segment) = log.segment_mut(base) {
-            segment.is_reused = result.is_ok();
-            self.files().open_segment(no, base, true, out);
-        }
-        self.resume_after_rename(now, no, out);
     }
 
     pub(crate) fn segment_opened(
@@ -540,29 +491,6 @@ impl Store {
         }
     }
 
-    pub(super) fn stale_bytes_cut(
-        &mut self,
-        now: Now,
-        no: LogNo,
-        base: Offset,
-        error: Option<DiskError>,
-        out: &mut Outbox,
-    ) {
-        let Some(log) = self.log_mut(no) else { return };
-        if let Some(segment) = log.segment_mut(base) {
-            (segment.allocating, segment.found) = (None, Pos(0));
-        }
-        match error {
-            None => {
-                log.stale_files.retain(|it| *it != base);
-                self.advance_allocation(now, no, base, out);
-                self.file_became_ready(now, no, base, out);
-            }
-            Some(DiskError::NoSpace) => self.allocation_failed(now, no, DiskError::NoSpace, out),
-            Some(_) => self.fence_partition(no, FenceReason::SegmentFailed, out),
-        }
-    }
-
     pub(super) fn name_synced(
         &mut self,
         now: Now,
@@ -622,14 +550,6 @@ impl Store {
         self.refuse_waiting(no, &AppendError::of_allocation(error), out);
     }
 
-    /// A reused file has deleted records beyond its end until it is sealed, and a log that has slowed down may never fill it.
-    pub(super) fn seal_reused_file(&mut self, time: WallTime, no: LogNo, out: &mut Outbox) {
-        let is_overdue = |it: &&Segment| it.is_reused && time.age(it.first_append_ms) > 2 * MAX_FILL_MS;
-        if let Some(active) = self.log(no).map(Log::active).filter(is_overdue) {
-            self.roll_if_active(no, active.base, out);
-        }
-    }
-
     pub(super) fn close_idle_file(&mut self, time: WallTime, no: LogNo, out: &mut Outbox) {
         let is_crowded = self.files().is_crowded();
         let idle_ms = if is_crowded { CROWDED_IDLE_MS } else { IDLE_MS };
@@ -662,41 +582,6 @@ impl Store {
             self.files().close_file(file, out);
         }
         !is_written
-    }
-
-    /// Serves the logs that wait for a descriptor. At the limit, it closes all files that nothing uses.
-    pub(super) fn pass_descriptors(&mut self, now: Now, out: &mut Outbox) {
-        while self.ops.files.in_use() < self.cfg.open_files || self.fenced.is_some() {
-            let Some(no) = self.descriptors.as_mut().and_then(DescriptorQueue::pop) else {
-                return;
-            };
-            self.advance_open_segments(now, no, out);
-            self.queue_write_back(no);
-        }
-        let count = self.logs.len();
-        if self
-            .descriptors
-            .as_mut()
-            .is_some_and(|it| it.begin_sweep(now, count))
-        {
-            self.sweep_files(out);
-        }
-    }
-
-    /// Unwritten bytes do not keep a file open, because their write-back could wait for a descriptor that they hold.
-    #[cold]
-    fn sweep_files(&mut self, out: &mut Outbox) {
-        self.files().close_sealed_beyond(0, out);
-        for no in (0..self.logs.len() as u32).map(LogNo) {
-            let is_open = |log: &Log| {
-                log.segments
-                    .iter()
-                    .any(|it| matches!(it.file, FileState::Open(_)))
-            };
-            if self.log(no).is_some_and(is_open) && !self.reads.is_reading(no) {
-                self.files().close_unused(no, out);
-            }
-        }
     }
 
     /// The cache never evicts a partial last block, which would add up over many segments.
@@ -921,9 +806,6 @@ impl Store {
             return;
         }
         segment.set_state(SegmentState::Sealed);
-        if let Some(log) = self.log_mut(no) {
-            log.stale_files.retain(|it| *it != base);
-        }
         self.files().write_seal(no, base, out);
         self.checkpoint.sealed.push((no, base));
         self.indexes.measure(&self.logs, (no, base));

@@ -68,7 +68,7 @@ impl ShutdownPhase {
 /// Whether the log's active segment has records and can be sealed.
 fn can_finish(log: &Log) -> bool {
     let active = log.active();
-    let has_file = active.next > active.base && !log.is_small();
+    let has_file = active.next > active.base;
     log.state == LogState::Open && log.fenced.is_none() && log.waiting.is_empty() && has_file
 }
 

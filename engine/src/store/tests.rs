@@ -16,6 +16,7 @@ mod first_writes;
 mod following;
 mod foreign_files;
 mod freeing;
+mod full_disk;
 mod giving_up;
 mod handles;
 mod layout;

@@ -7,8 +7,6 @@
 //! 3. The log end is lowered in memory.
 //! 4. The `Truncate` record becomes durable, with the surviving prefix of the last block.
 //! 5. Later segments are set aside, and appends resume.
-//!
-//! A library's truncation can have a [`Sequel`], whose records share the frame of step 4.
 
 use crate::canary::Canary;
 use crate::error::{CommandError, FenceReason, ReadError};
@@ -18,14 +16,13 @@ use crate::journal::commit::{Commit, Effect};
 use crate::journal::{Body, RedoRecord};
 use crate::limits::BLOCK;
 use crate::names::{DIVERGED, SegmentName};
-use crate::partition::log::{DirState, Listing, Log, LogState, MIN_STEP, Reach};
-use crate::partition::segment::{IndexState, Segment};
-use crate::partition::sequel::Sequel;
+use crate::partition::log::{DirState, Log, LogState, Reach};
+use crate::partition::segment::IndexState;
 use crate::store::read::TruncationPoint;
 use crate::store::small_files::SmallKind;
 use crate::store::writeback::Usage;
 use crate::store::{Outbox, ReadBytes, Store, StoreEvent, log_in};
-use crate::types::{LeaderEpoch, LogNo, Now, Offset, Owner, PartitionId, Pos};
+use crate::types::{LeaderEpoch, LogNo, Now, Offset, PartitionId, Pos};
 
 /// Journal room that a truncation needs on a full disk, for its record and the enclosing frame.
 const TRUNCATE_RECORD_ROOM: u64 = 256 << 10;
@@ -87,20 +84,6 @@ impl Log {
         let (_, open) = builder.open_start();
         let closed = || builder.index().find_offset(offset).map(|interval| interval.first);
         (offset >= open).then_some(open).or_else(closed)
-    }
-
-    /// Has the file cut before the next write, if it may hold bytes that a truncation to `offset` removes.
-    fn note_cut_in_file(&mut self, offset: Offset, base: Offset, pos: Pos) {
-        let is_in_file = |it: &Segment| pos < it.submitted.max(it.in_file()).min(it.end());
-        if offset < self.recovered_end || self.segment(base).is_some_and(is_in_file) {
-            self.note_stale_file(base);
-        }
-        if self.stale_files.contains(&base)
-            && let Some(segment) = self.segment_mut(base)
-        {
-            segment.allocated = Pos(0);
-            self.place_step = self.place_step.min(MIN_STEP);
-        }
     }
 
     /// Fails a truncation that is not yet journaled, because the partition was fenced.
@@ -284,7 +267,7 @@ impl Store {
     }
 
     #[expect(clippy::too_many_arguments, reason = "a command, and what it may do")]
-    pub(super) fn begin_truncation(
+    fn begin_truncation(
         &mut self,
         now: Now,
         token: u64,
@@ -333,8 +316,8 @@ impl Store {
         let LogState::Cutting {
             token,
             to,
-            reach,
             recorded: false,
+            ..
         } = log.state
         else {
             return;
@@ -353,69 +336,19 @@ impl Store {
             // Fail now: once applied in memory, the truncation could only wait for journal space.
             return self.abandon_truncation(now, no, token, CommandError::NoSpace, out);
         }
-        match reach {
-            _ if !drained => {}
-            Reach::All(epoch) => self.restart(now, no, Sequel::empty(to, epoch), out),
-            Reach::Front => self.restart(now, no, Sequel::of_small_log(log, to), out),
-            // Only the batch before the offset can tell the epoch that the log continues in.
-            Reach::Record if log.epochs.epoch_at(Offset(to.0 - 1)).is_none() => {
-                self.locate(now, no, BatchBoundary::Before(Offset(to.0 - 1)), out);
-            }
-            _ if log.lies_outside(to) => self.record_start_at(now, no, to, out),
-            _ if log.is_clearing || log.must_clear(to) => self.record_start_at(now, no, log.log_start, out),
-            _ if to == log.log_end() => {
-                let (segment, pos) = (log.active().base, log.active().end());
-                self.cut_at(now, no, &TruncationPoint::bare(to, segment, pos), out);
-            }
-            _ => self.locate(now, no, BatchBoundary::Before(to), out),
-        }
-    }
-
-    fn restart(&mut self, now: Now, no: LogNo, sequel: Sequel, out: &mut Outbox) {
-        let base = sequel.base;
-        self.record_with(now, no, sequel, out, |store, out| {
-            store.record_start_at(now, no, base, out);
-        });
-    }
-
-    /// Records the truncation that is under way, whose position is now known.
-    fn cut_at(&mut self, now: Now, no: LogNo, place: &TruncationPoint, out: &mut Outbox) {
-        let record = |store: &mut Store, out: &mut Outbox| store.record_truncation(now, no, place, out);
-        let Some(log) = self.log(no) else { return };
-        let LogState::Cutting {
-            token,
-            to,
-            reach: Reach::Record,
-            ..
-        } = log.state
-        else {
-            return record(self, out);
-        };
-        match Sequel::of_cut_batch(place.base..to, place.batch.as_deref(), log.log_start) {
-            Ok(sequel) => self.record_with(now, no, sequel, out, record),
-            Err(error) => self.abandon_truncation(now, no, token, CommandError::Unreadable(error), out),
-        }
-    }
-
-    /// Makes one change of the record that `cut` adds and of the `sequel`. Without room for it, the truncation is refused.
-    fn record_with(
-        &mut self,
-        now: Now,
-        no: LogNo,
-        sequel: Sequel,
-        out: &mut Outbox,
-        cut: impl FnOnce(&mut Store, &mut Outbox),
-    ) {
-        let Some(LogState::Cutting { token, .. }) = self.log(no).map(|log| log.state) else {
+        if !drained {
             return;
-        };
-        if let Err(error) = self.check_room_for_sequel(now, no, &sequel) {
-            return self.abandon_truncation(now, no, token, error, out);
         }
-        let before = self.commit.taken();
-        cut(self, out);
-        self.record_sequel(now, no, sequel, out);
-        self.commit.end_change(before);
+        if log.lies_outside(to) {
+            self.record_start_at(now, no, to, out);
+        } else if log.is_clearing || log.must_clear(to) {
+            self.record_start_at(now, no, log.log_start, out);
+        } else if to == log.log_end() {
+            let (segment, pos) = (log.active().base, log.active().end());
+            self.record_truncation(now, no, &TruncationPoint::bare(to, segment, pos), out);
+        } else {
+            self.locate(now, no, BatchBoundary::Before(to), out);
+        }
     }
 
     /// Continues a truncation with the position of `edge`, or with the error from locating it.
@@ -444,10 +377,10 @@ impl Store {
             (error, end)
         });
         match result {
-            Ok(place) => self.cut_at(now, no, &place, out),
+            Ok(place) => self.record_truncation(now, no, &place, out),
             // The whole segment is removed, so none of its bytes are needed.
             Err((_, Some((end, true)))) => {
-                self.cut_at(now, no, &TruncationPoint::bare(end, end, Pos(0)), out);
+                self.record_truncation(now, no, &TruncationPoint::bare(end, end, Pos(0)), out);
             }
             Err((_, Some((end, false)))) => {
                 self.locate(now, no, BatchBoundary::After(Offset(end.0 - 1)), out);
@@ -480,10 +413,6 @@ impl Store {
         // An older segment of this name may not be listed yet.
         if !log.lies_outside(offset) && log.segment(offset).is_none() {
             log.stale_indexes.insert(offset);
-        }
-        if log.listing != Listing::Known && log.owner == Owner::Library {
-            log.stale_indexes.insert(offset);
-            log.note_stale_file(offset);
         }
         let gone = log.begin_at(offset);
         self.write_back.remove(before);
@@ -521,7 +450,6 @@ impl Store {
         let before = Usage::of(log);
         let producers = (!forgets).then(|| log.producers.clone());
         let awaited = log.pin;
-        log.note_cut_in_file(offset, segment, pos);
         let gone = log.truncate(offset, segment, pos, &prefix);
         let takes_awaited = restarts_checkpoint && log.pin < awaited;
         if let Some(producers) = producers {
@@ -559,20 +487,11 @@ impl Store {
         }
     }
 
-    /// Completes the log's truncation if its record is durable. An earlier one may have [ended early](Store::end_truncation).
+    /// Sets the removed files aside and resumes appends.
     pub(crate) fn truncate_durable(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
-        let is_durable = |(log, seq): &(LogNo, u64)| *log == no && *seq <= self.commit.durable_seq();
-        if self.pending_removals.truncating.iter().any(is_durable) {
-            self.end_truncation(now, no, out);
-        }
-    }
-
-    /// Sets the removed files aside and resumes appends. Only a log without files can do that before the record is durable.
-    pub(super) fn end_truncation(&mut self, now: Now, no: LogNo, out: &mut Outbox) {
         let Some(log) = self.log_mut(no) else { return };
         let LogState::Cutting {
             token,
-            reach,
             recorded: true,
             ..
         } = log.state
@@ -582,24 +501,10 @@ impl Store {
         let partition = log.id;
         log.state = LogState::Open;
         let stale = std::mem::take(&mut log.stale_indexes);
-        let mut stale: Vec<String> = stale.into_iter().map(|base| log.path(base, "index")).collect();
-        let active = log.active().base;
-        if log.is_wholly_stale(active) {
-            stale.push(log.path(active, "log"));
-        }
-        log.stale_files = log
-            .stale_files
-            .iter()
-            .copied()
-            .filter(|it| !log.is_wholly_stale(*it))
-            .collect::<Vec<_>>();
-        stale.retain(|_| !log.has_no_files());
+        let stale: Vec<String> = stale.into_iter().map(|base| log.path(base, "index")).collect();
         self.pending_removals.truncating.retain(|(other, _)| *other != no);
         self.note_deleted(now, None);
         self.set_aside_truncated(no, out);
-        if let Some(log) = self.log_mut(no) {
-            log.is_fileless |= matches!(reach, Reach::All(_) | Reach::Front);
-        }
         self.files().drop_empty_stand_in(no, out);
         // Recovery would not trust an unsealed stand-in.
         if self
@@ -612,11 +517,6 @@ impl Store {
             self.files().set_aside(no, path, false, None, out);
         }
         self.files().list_again(no, out);
-        if self.cfg.owner == Owner::Library {
-            // Otherwise removed records would stay in the files until the log needs one.
-            self.files().list_segments(no, out);
-            self.advance_active_allocation(now, no, out);
-        }
         out.events.push(StoreEvent::Done {
             token,
             partition,

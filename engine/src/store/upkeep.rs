@@ -1,4 +1,4 @@
-//! What the owner of a store does besides passing it requests and completions. The broker and the library share it.
+//! What the owner of a store does besides passing it requests and completions.
 //!
 //! An owner also bounds [open files](crate::config::StoreConfig::open_files) and [buffers](crate::io::buf::limit_memory).
 
@@ -18,6 +18,5 @@ pub fn begin(store: &mut Store) {
 /// Call it every few seconds with the total and free bytes of the segments' volume, if they are known.
 pub fn report_space(store: &mut Store, usage: Option<(u64, u64)>) {
     store.set_ample_space(usage.is_some_and(|(_, free)| free >= AMPLE_BYTES));
-    store.checkpoint.set_free_bytes(usage.map(|(_, free)| free));
     store.reclaim_space(usage.is_some_and(|(total, free)| free < SCARCE_BYTES.min(total / 10)));
 }

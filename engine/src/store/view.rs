@@ -108,20 +108,6 @@ impl Store {
         self.logs.iter().flatten().map(|log| (log.id, log.served))
     }
 
-    /// Whether it is among [`Store::partitions`].
-    pub(crate) fn has_partition(&self, partition: PartitionId) -> bool {
-        self.by_id.contains_key(&partition)
-    }
-
-    pub(crate) fn files_in_use(&self) -> usize {
-        self.ops.files.in_use()
-    }
-
-    /// The largest batch that goes through the journal.
-    pub(crate) fn max_batch_bytes(&self) -> usize {
-        self.commit.max_batch_bytes()
-    }
-
     /// Like [`Store::view`] for all partitions, including recovered ones that the owner has not created yet.
     pub fn views(&self) -> impl Iterator<Item = (PartitionId, PartitionView)> + '_ {
         let logs = self.logs.iter().flatten().filter(|log| !log.is_dropping());

@@ -594,7 +594,6 @@ impl Runner {
                         node.call_all(|store, _, _| {
                             store.share_device(device.clone());
                             store.set_ample_space(true);
-                            store.reuse_files();
                         });
                     }
                     if !self.plan.seed.is_multiple_of(3) && self.plan.script.is_none() {

@@ -1,8 +1,9 @@
-//! What the library does with its segment files: reads of single records, and the reuse of trimmed files.
+//! What the library does with its files: reads of single records, their reuse, and their damage.
 
 use std::assert_matches;
+use std::task::Poll;
 
-use super::simulated::Node;
+use super::node::{Node, poll};
 use super::small;
 use crate::canary::Canary;
 use crate::embedded::{Batch, EngineError, LogHandle};
@@ -27,19 +28,6 @@ fn batch(offsets: std::ops::Range<u64>) -> Batch {
         ..NewRecord::default()
     });
     Batch::new(records).unwrap()
-}
-
-/// The paths of the log's segments, oldest first.
-fn segments(node: &Node) -> Vec<String> {
-    let dir = format!("logs/{}", node.disk.names("logs").unwrap()[0].name);
-    let names = node.disk.names(&dir).unwrap().into_iter().map(|it| it.name);
-    let mut paths = Vec::from_iter(
-        names
-            .filter(|it| it.rsplit('.').next() == Some("log"))
-            .map(|it| format!("{dir}/{it}")),
-    );
-    paths.sort();
-    paths
 }
 
 /// Batches that end at these offsets, all on disk and none in memory.
@@ -67,13 +55,12 @@ fn is_intact(node: &mut Node, log: &LogHandle, offset: u64) -> Result<bool, Engi
 
 #[test]
 fn one_record_of_a_large_batch_takes_a_few_blocks() {
-    // The third interval begins with two small batches.
     let (mut node, log) = stored(&[100, 200, 205, 215, 320]);
     for offset in 0..320 {
-        let before = node.read_bytes();
+        let before = node.stats().read_bytes;
         assert!(is_intact(&mut node, &log, offset).unwrap(), "{offset}");
         let limit = if offset < 200 { 20 << 10 } else { 40 << 10 };
-        assert!(node.read_bytes() - before <= limit, "{offset}");
+        assert!(node.stats().read_bytes - before <= limit, "{offset}");
     }
     assert_eq!(node.wait(log.read(Offset(50), 1)).next_offset(), Offset(100));
 }
@@ -82,7 +69,9 @@ fn one_record_of_a_large_batch_takes_a_few_blocks() {
 fn a_damaged_piece_or_table_is_never_served_and_the_canary_is() {
     let read_after_flip = |pos: usize| {
         let (mut node, log) = stored(&[100]);
-        assert!(node.disk.flip_bit(&segments(&node)[0], pos as u64, 0));
+        let (path, first) = node.place_of(&value(0, RECORD_BYTES));
+        // The batch's header and the head of its first record come before that.
+        assert!(node.disk.flip_bit(&path, first - 69 + pos as u64, 0));
         is_intact(&mut node, &log, 50)
     };
     let (in_record, in_base_timestamp) = (50 * (RECORD_BYTES + 10) + 500, batch(0..100).size() - 36);
@@ -124,38 +113,21 @@ const LARGE_BYTES: usize = 40_000;
 fn write_and_trim(node: &mut Node, log: &LogHandle, end: u64) {
     for offset in node.wait(log.status()).end.0..end {
         node.wait(log.append(value(offset, LARGE_BYTES)));
-        // A file is free only after two checkpoints.
-        node.run_for(3);
         if offset % 8 == 7 {
             node.wait(log.trim(Offset(offset - 3)));
         }
     }
 }
 
-/// Whether the newest file holds more than its own records.
-fn has_old_bytes(node: &mut Node, log: &LogHandle) -> bool {
-    let (path, end) = (segments(node).pop().unwrap(), node.wait(log.status()).end.0);
-    let base: u64 = path[path.len() - 24..path.len() - 4].parse().unwrap();
-    let own = (end - base + 1) as usize * (LARGE_BYTES + 100);
-    node.disk
-        .peek(&path)
-        .unwrap()
-        .iter()
-        .skip(own)
-        .any(|byte| *byte != 0)
-}
-
 #[test]
 fn a_busy_log_reuses_trimmed_files_and_loses_nothing_in_a_crash() {
-    let mut reused = 0;
-    for seed in 0..12 {
+    for seed in 0..6 {
         let (mut node, mut end) = (Node::new(seed, small()), 0);
         for round in 0..3 {
             let log = node.log(0);
             // It stops just before, in or after a roll.
-            end = (end / 26 + 4) * 26 + (seed + round) % 3;
+            end = (end / 25 + 6) * 25 + (seed + round) % 3;
             write_and_trim(&mut node, &log, end);
-            reused += usize::from(has_old_bytes(&mut node, &log));
             drop(log.append(value(end, LARGE_BYTES)));
             (0..seed).for_each(|_| node.step());
             node = node.crash([Crash::Power, Crash::Kill][seed as usize % 2], seed);
@@ -171,35 +143,8 @@ fn a_busy_log_reuses_trimmed_files_and_loses_nothing_in_a_crash() {
                 );
             }
         }
+        assert!(node.disk.used() < 12 << 20, "{}", node.disk.used());
     }
-    assert!(reused >= 12, "{reused}");
-}
-
-/// The most space that a log keeps after it has stopped at some point of a segment, and was trimmed to nothing.
-fn space_kept() -> u64 {
-    let kept = |end| {
-        let mut node = Node::new(1, small());
-        let log = node.log(0);
-        let empty = node.used_when_grown(&log);
-        write_and_trim(&mut node, &log, end);
-        node.wait(log.trim(Offset(end)));
-        node.run_for(15_000);
-        let names = node.disk.names(&format!("logs/{}", log.id().dir_name())).unwrap();
-        assert!(node.disk.used() < empty + (3 << 20));
-        names
-            .iter()
-            .filter(|it| it.name.ends_with("-delete"))
-            .map(|it| it.len)
-            .sum()
-    };
-    [100, 110, 120].map(kept).into_iter().max().unwrap()
-}
-
-#[test]
-fn a_spare_file_that_nobody_takes_is_removed_and_the_canary_keeps_it() {
-    assert_eq!(space_kept(), 0);
-    Canary::set(Some(Canary::SpareKeepsSpace));
-    assert!(space_kept() > 0);
 }
 
 #[test]
@@ -219,38 +164,127 @@ fn the_directory_and_its_files_are_closed_to_other_users() {
     }
 }
 
-/// Returns whether a read gives a record that was truncated, after the drive has lost the writes of its successors.
-fn truncated_record_returns(crashes: bool) -> bool {
-    let mut node = Node::new(1, small());
-    let fill = |node: &mut Node, first: u64, mark: u64| {
-        let log = node.log(0);
-        (first..60).for_each(|offset| _ = node.wait(log.append(value(offset + mark, 8_000))));
-        // Until then the journal would have the records.
-        for _ in 0..3 {
-            node.store().request_checkpoint();
-            node.run_for(200);
+#[test]
+fn a_batch_that_another_has_replaced_is_never_served_and_the_canary_is() {
+    let is_served = || {
+        let mut node = Node::new(1, small());
+        let logs = [node.log(0), node.log(1)];
+        for (log, byte) in logs.iter().zip([1, 2]) {
+            node.wait(log.append([byte; 100]));
         }
+        node.close();
+        let [(path, first), (_, second)] = [1, 2].map(|it| node.place_of(&[it; 100]));
+        // As after a misdirected write.
+        let (bytes, first, second) = (node.disk.peek(&path).unwrap(), first & !4095, second & !4095);
+        for (at, bit) in (0..4096).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+            if (bytes[(first + at) as usize] ^ bytes[(second + at) as usize]) >> bit & 1 == 1 {
+                node.disk.flip_bit(&path, first + at, bit);
+            }
+        }
+        let mut node = node.crash(Crash::Kill, 1);
+        let read = node.log(0).read_one(Offset(0));
+        node.result(read).is_ok()
     };
-    fill(&mut node, 0, 1_000);
-    let mut node = node.crash(Crash::Power, 1);
-    let truncation = node.log(0).truncate(Offset(10));
-    node.wait(truncation);
-    if crashes {
-        node = node.crash(Crash::Power, 1);
-    }
-    let lose = Fault::new(FaultKind::Lose, When::From(0));
-    node.disk.add_fault(lose.class(FileClass::Segment));
-    fill(&mut node, 10, 0);
-    node.disk.clear_faults();
-    let mut node = node.crash(Crash::Power, 1);
-    let log = node.log(0);
-    let found = super::model::Found::read(&mut node, &log).records;
-    found[10..].iter().flatten().any(|id| id.swap_bytes() > 1_000)
+    assert!(!is_served());
+    Canary::set(Some(Canary::StaleBatchIsServed));
+    assert!(is_served());
 }
 
 #[test]
-fn truncated_records_never_return_and_with_the_canary_they_do() {
-    assert!(!truncated_record_returns(false) && !truncated_record_returns(true));
-    Canary::set(Some(Canary::TruncatedBytesStayInFile));
-    assert!(truncated_record_returns(false));
+fn damage_affects_only_its_batch_or_value_also_after_the_cleaner_has_moved_it() {
+    let mut node = Node::new(1, small());
+    let (log, other) = (node.log(0), node.log(1));
+    (0..3).for_each(|it| drop(log.append_batch(Batch::of_values([&value(it, 80)[..]]).unwrap())));
+    node.wait(log.set_value([9; 5_000]));
+    node.close();
+    for bytes in [value(1, 80), vec![9; 5_000]] {
+        let (path, pos) = node.place_of(&bytes);
+        assert!(node.disk.flip_bit(&path, pos + 3, 0));
+    }
+    drop(other);
+    for _ in 0..2 {
+        node = node.crash(Crash::Power, 1);
+        let (log, other) = (node.log(0), node.log(1));
+        let found = super::model::Found::read(&mut node, &log);
+        assert_eq!(
+            Vec::from_iter(found.records.iter().map(Option::is_some)),
+            [true, false, true]
+        );
+        assert_eq!(found.value, None);
+        for end in (5..400).step_by(5) {
+            write_and_trim(&mut node, &other, end);
+            assert!(node.result(log.read_one(Offset(1))).is_err() && node.result(log.value()).is_err());
+        }
+        node.wait(other.reset(Offset(0)));
+        node.close();
+    }
+    assert_ne!(node.place_of(&value(0, 80)).1, 2 * 4096 + 80 + 69, "it has moved");
+}
+
+/// The newest snapshot is damaged after the files that only the older one needs could have been reused.
+fn survives_damaged_snapshot(more: u64) -> bool {
+    let mut node = Node::new(1, small());
+    let log = node.log(0);
+    node.fill_disk(3 << 20);
+    let replace = |offset: u64| {
+        drop(log.trim(Offset(offset)));
+        log.append_at(
+            Offset(offset),
+            Batch::of_values([&value(offset, LARGE_BYTES)[..]]).unwrap(),
+        )
+    };
+    let mut end = 300 + 7 * more;
+    (0..end).for_each(|offset| _ = node.wait(replace(offset)));
+    // No further snapshot completes, so the appends use up every free file.
+    let stall = Fault::new(FaultKind::Stall(60_000_000_000), When::From(0));
+    node.disk.add_fault(stall.class(FileClass::Checkpoint));
+    loop {
+        let mut append = replace(end);
+        node.run_for(20);
+        if !matches!(poll(&mut append), Poll::Ready(Ok(_))) {
+            break;
+        }
+        end += 1;
+    }
+    node.disk.clear_faults();
+    let (end, disk) = (Offset(end), node.disk.crash(Crash::Power, 1));
+    crate::names::SNAPSHOT_FILES.iter().all(|name| {
+        let mut disk = disk.clone();
+        assert!(disk.flip_bit(&format!("journal/0/{name}"), 30, 0));
+        Node::try_open(disk, small()).is_ok_and(|mut node| {
+            let log = node.log(0);
+            node.wait(log.status()).end == end
+                && !super::model::Found::read(&mut node, &log).records.contains(&None)
+        })
+    })
+}
+
+#[test]
+fn any_one_snapshot_may_be_damaged_and_with_the_canary_it_may_not() {
+    assert!((0..8).all(survives_damaged_snapshot));
+    Canary::set(Some(Canary::FreedBelowNewer));
+    assert!(!(0..8).all(survives_damaged_snapshot));
+}
+
+#[test]
+fn a_missing_file_is_refused_until_the_program_gives_up_its_records() {
+    let (mut node, _) = stored(&[100]);
+    node.close();
+    let path = node.place_of(&value(0, RECORD_BYTES)).0;
+    let mut disk = node.disk.crash(Crash::Power, 1);
+    disk.lose_file(&path);
+    let (error, disk) = *Node::try_open(disk, small()).err().unwrap();
+    assert!(
+        error.to_string().contains(&format!("{path} is missing")),
+        "{error}"
+    );
+    let mut node = Node::open(disk.crash(Crash::Kill, 1), small().accept_loss(true));
+    node.close();
+    let mut node = Node::open(node.disk.crash(Crash::Power, 1), small());
+    let log = node.log(0);
+    assert_matches!(
+        is_intact(&mut node, &log, 0),
+        Err(EngineError::Read(ReadError::Damaged { .. }))
+    );
+    assert!(!node.wait(log.read_one(Offset(199))).is_empty());
 }

@@ -3,15 +3,19 @@
 use std::assert_matches;
 
 use super::model::{Found, State, Step, batch_of, bytes_of};
-use super::simulated::Node;
+use super::node::Node;
 use super::small;
-use crate::embedded::{EngineError, LogHandle, log_id};
+use crate::canary::Canary;
+use crate::embedded::storage::LogNumber;
+use crate::embedded::{EngineError, LogHandle};
+use crate::io::FileClass;
+use crate::io::fault::{Fault, FaultKind, When};
 use crate::io::sim::{Crash, SimDisk};
 use crate::limits::BLOCK;
 use crate::recovery::RecoverError;
 use crate::types::{LeaderEpoch, Offset};
 
-const JOURNAL: &str = "journal/1/0/000";
+const JOURNAL: &str = "journal/0/000002";
 const LOGS: usize = 4;
 
 /// Each takes one block of the journal. The appends after each other change tell nothing of it.
@@ -69,18 +73,18 @@ fn run(script: &[(usize, Step)]) -> (Node, [State; LOGS]) {
 fn lose(node: Node, frames: std::ops::Range<usize>) -> SimDisk {
     let mut disk = node.disk.crash(Crash::Kill, 1);
     for frame in frames {
-        assert!(disk.flip_bit(JOURNAL, ((1 + frame) * BLOCK) as u64, 0));
+        assert!(disk.flip_bit(JOURNAL, (frame * BLOCK) as u64, 0));
     }
     disk
 }
 
 fn frames(node: &mut Node) -> usize {
-    node.store().commit_stats().frames as usize
+    node.stats().journal_writes as usize
 }
 
 fn is_right(node: &mut Node, states: &[State]) -> bool {
     (0..).zip(states).all(|(number, state)| {
-        let log = node.wait(LogHandle::find(log_id(number), &node.commands));
+        let log = node.wait(LogHandle::find(LogNumber(number), &node.shared));
         state.matches(log.map(|it| Found::read(node, &it)).as_ref())
     })
 }
@@ -105,8 +109,7 @@ fn adjacent_lost_frames_are_refused_until_the_program_accepts_that() {
         .flat_map(|len| (0..all - len).map(move |first| first..first + len));
     for hole in holes {
         let mut disk = lose(run(&script()).0, hole.clone());
-        // Another size replays the journal into a new one.
-        for options in [small(), small(), small().journal_bytes(16 << 20)] {
+        for options in [small(), small()] {
             let (error, refused) = *Node::try_open(disk, options).err().expect("it is refused");
             assert_matches!(&error, EngineError::Recover(RecoverError::Damaged { what, .. }) if what.contains("accept_loss"),
                 "{hole:?}: {error}");
@@ -136,4 +139,62 @@ fn after_a_close_even_the_last_frames_may_be_lost() {
             "{first}"
         );
     }
+}
+
+#[test]
+fn a_lost_frame_at_the_end_or_the_start_of_a_file_is_known_from_the_next() {
+    let fill = || {
+        let mut node = Node::new(1, small());
+        let log = node.log(0);
+        // It keeps snapshots from passing the end of the file.
+        let stall = Fault::new(FaultKind::Stall(60_000_000_000), When::From(0));
+        node.disk.add_fault(stall.class(FileClass::Checkpoint));
+        (0..260).for_each(|id| node.wait(log.set_value(bytes_of(id, 8))));
+        node.run_for(10);
+        node.disk.clear_faults();
+        node.disk.crash(Crash::Kill, 1)
+    };
+    let disk = fill();
+    let begins_a_frame = |path: &String| disk.peek(path).is_some_and(|it| it.starts_with(b"RFlf"));
+    let next = (3..9)
+        .map(|it| format!("journal/0/{it:06}"))
+        .find(begins_a_frame)
+        .unwrap();
+    for (path, frame) in [(JOURNAL, 254), (JOURNAL, 255), (&next, 0), (&next, 1)] {
+        let mut disk = disk.clone();
+        assert!(disk.flip_bit(path, (frame * BLOCK) as u64, 0));
+        let mut node = Node::open(disk, small());
+        let value = node.log(0).value();
+        assert_eq!(node.wait(value), Some(bytes_of(259, 8)), "{path} {frame}");
+    }
+    let mut disk = disk.clone();
+    disk.lose_file(&next);
+    let error = Node::try_open(disk, small()).err().unwrap().0.to_string();
+    assert!(error.contains(&next) && error.contains("Put back"), "{error}");
+}
+
+/// A crash tears a frame, and leaves the next. The program then repeats only the first change.
+fn change_returns(seed: u64) -> bool {
+    let (mut node, _) = run(&script()[..2]);
+    let (log, first) = (node.log(0), frames(&mut node));
+    for value in ["first", "second"] {
+        drop(log.set_value(value));
+        node.turn();
+    }
+    while frames(&mut node) == first + 2 && node.storage(|it| it.unsynced_bytes()) > 0 {
+        node.step();
+    }
+    let mut node = Node::open(lose(node, first..first + 1), small());
+    let log = node.log(0);
+    node.wait(log.set_value("first"));
+    let mut node = node.crash(Crash::Kill, seed);
+    let value = node.log(0).value();
+    node.wait(value).unwrap() != b"first"
+}
+
+#[test]
+fn a_frame_from_before_a_crash_never_follows_a_new_one_and_with_the_canary_it_does() {
+    assert!(!change_returns(1));
+    Canary::set(Some(Canary::NoNewTerm));
+    assert!(change_returns(1));
 }

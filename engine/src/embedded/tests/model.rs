@@ -4,7 +4,7 @@ use crate::embedded::{Batch, EngineError, LogHandle};
 use crate::error::ReadError;
 use crate::types::Offset;
 
-use super::simulated::Node;
+use super::node::Node;
 
 /// A record or a value, which its bytes name.
 pub(super) type Id = u64;
@@ -95,7 +95,8 @@ impl State {
         found.map_or(!self.exists, |found| {
             let records = self.records.iter().zip(&found.records);
             self.exists
-                && (self.start, self.epoch, self.value) == (found.start, found.epoch, found.value)
+                && (self.start, self.epoch) == (found.start, found.epoch)
+                && found.value.is_none_or(|it| it == self.value)
                 && self.records.len() == found.records.len()
                 && records
                     .into_iter()
@@ -111,7 +112,8 @@ pub(super) struct Found {
     /// `None` where it is damaged.
     pub(super) records: Vec<Option<Id>>,
     epoch: u32,
-    value: Option<Id>,
+    /// `None` if it is damaged.
+    pub(super) value: Option<Option<Id>>,
 }
 
 impl Found {
@@ -135,7 +137,10 @@ impl Found {
             start: status.start.0,
             records,
             epoch: status.epoch.0,
-            value: node.wait(log.value()).as_deref().map(id_of),
+            value: match node.result(log.value()) {
+                Err(EngineError::ValueLost(_)) => None,
+                value => Some(value.unwrap().as_deref().map(id_of)),
+            },
         }
     }
 }

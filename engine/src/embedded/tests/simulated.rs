@@ -1,198 +1,16 @@
-//! The library on a simulated disk, behind its public handles.
+//! The order, atomicity and durability of calls, on a simulated disk.
 
 use std::assert_matches;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::mpsc::Receiver;
-use std::task::{Context, Poll, Waker};
 
+use super::node::{Node, poll};
 use super::{batch, small};
 use crate::canary::Canary;
-use crate::embedded::driver::{self, Command, Commands};
-use crate::embedded::operation::LOGS;
-use crate::embedded::sequencer::Sequencer;
-use crate::embedded::{Batch, EngineError, LogHandle, Options, Pending, WriteBatch, log_id};
+use crate::embedded::{Batch, EngineError, LogHandle, Pending, WriteBatch};
 use crate::error::AppendError;
 use crate::io::FileClass;
-use crate::io::fault::{Fault, FaultKind, OpKind, When};
-use crate::io::mailbox::mesh;
-use crate::io::sim::{Crash, SimConfig, SimDisk};
-use crate::limits::BLOCK;
-use crate::store::checkpoint::Phase;
-use crate::store::{Store, upkeep};
-use crate::types::{LeaderEpoch, Now, Offset};
-
-pub(super) struct Node {
-    pub(super) disk: SimDisk,
-    sequencer: Sequencer,
-    pub(super) commands: Arc<Commands>,
-    receiver: Receiver<Command>,
-    pub(super) options: Options,
-    /// How long a call may take.
-    pub(super) patience_ms: u64,
-}
-
-pub(super) fn poll<T>(pending: &mut Pending<T>) -> Poll<Result<T, EngineError>> {
-    Pin::new(pending).poll(&mut Context::from_waker(Waker::noop()))
-}
-
-fn now(disk: &SimDisk) -> Now {
-    Now {
-        mono: disk.now(),
-        wall_ms: (disk.now() / 1_000_000) as i64,
-    }
-}
-
-impl Node {
-    pub(super) fn new(seed: u64, options: Options) -> Node {
-        Node::open(SimDisk::new(seed, SimConfig::default()), options)
-    }
-
-    pub(super) fn open(disk: SimDisk, options: Options) -> Node {
-        Node::try_open(disk, options).map_err(|it| it.0).unwrap()
-    }
-
-    pub(super) fn try_open(mut disk: SimDisk, options: Options) -> Result<Node, Box<(EngineError, SimDisk)>> {
-        let now = now(&disk);
-        let mut sequencer = match driver::recover(&mut disk, &options, now) {
-            Ok(sequencer) => sequencer,
-            Err(error) => return Err(Box::new((error, disk))),
-        };
-        // The real sample is of a disk with ample space.
-        upkeep::report_space(sequencer.store(), Some((1 << 40, 1 << 39)));
-        let waker = mesh::<()>(1, 1).unwrap()[0].waker();
-        let (commands, receiver) = Commands::new(waker, &mut sequencer);
-        Ok(Node {
-            disk,
-            sequencer,
-            commands,
-            receiver,
-            options,
-            patience_ms: 4_000,
-        })
-    }
-
-    pub(super) fn crash(self, kind: Crash, seed: u64) -> Node {
-        Node {
-            patience_ms: self.patience_ms,
-            ..Node::open(self.disk.crash(kind, seed), self.options)
-        }
-    }
-
-    pub(super) fn store(&mut self) -> &mut Store {
-        self.sequencer.store()
-    }
-
-    /// The bytes in use, once a small journal has its full size.
-    pub(super) fn used_when_grown(&mut self, log: &LogHandle) -> u64 {
-        self.wait(log.set_value([0; 100_000]));
-        self.disk.used()
-    }
-
-    /// Leaves so many bytes free.
-    pub(super) fn fill_disk(&mut self, free: u64) {
-        self.disk.set_capacity(Some(self.disk.used() + free));
-        upkeep::report_space(self.store(), Some((1 << 30, free)));
-    }
-
-    pub(super) fn log(&mut self, number: u32) -> LogHandle {
-        self.wait(LogHandle::open(log_id(number), &self.commands))
-    }
-
-    pub(super) fn write(&self, write: WriteBatch) -> Pending<Vec<Offset>> {
-        write.submit(&self.commands)
-    }
-
-    pub(super) fn logs(&self) -> Pending<Vec<u32>> {
-        self.commands.call(|reply| Command::List(LOGS, reply))
-    }
-
-    pub(super) fn fail_ring(&mut self) {
-        self.turn();
-        self.sequencer.on_ring_failed(now(&self.disk));
-    }
-
-    fn turn(&mut self) {
-        for command in self.receiver.try_iter() {
-            match command {
-                Command::Call(call) => self.sequencer.submit(now(&self.disk), call),
-                Command::AwaitRoom(reply) => self.sequencer.await_room(reply),
-                Command::List(topic, reply) => self.sequencer.list(now(&self.disk), topic, reply),
-                _ => unreachable!("only an `Engine` sends it"),
-            }
-        }
-        let ops = self.sequencer.turn_end(now(&self.disk));
-        ops.for_each(|(id, op)| self.disk.submit(id, op));
-    }
-
-    /// Like the engine's thread, it sleeps until the disk or a timer has news.
-    pub(super) fn step(&mut self) {
-        self.turn();
-        let until = self.sequencer.next_wake().expect("retention has a timer");
-        self.sleep(until);
-    }
-
-    fn sleep(&mut self, until: u64) {
-        let until = until.max(self.disk.now() + 1_000);
-        match self.disk.step(until) {
-            Some(completion) => self.sequencer.complete(now(&self.disk), completion),
-            None => self.disk.pass_time(until),
-        }
-    }
-
-    pub(super) fn result<T>(&mut self, mut pending: Pending<T>) -> Result<T, EngineError> {
-        let end = now(&self.disk).after_ms(self.patience_ms);
-        loop {
-            self.turn();
-            if let Poll::Ready(result) = poll(&mut pending) {
-                return result;
-            }
-            let until = self.sequencer.next_wake().expect("retention has a timer");
-            self.sleep(until);
-            assert!(self.disk.now() < end, "a call hangs");
-        }
-    }
-
-    pub(super) fn wait<T>(&mut self, pending: Pending<T>) -> T {
-        self.result(pending).unwrap()
-    }
-
-    pub(super) fn run_for(&mut self, ms: u64) {
-        let end = now(&self.disk).after_ms(ms);
-        while self.disk.now() < end {
-            self.turn();
-            self.sleep(self.sequencer.next_wake().map_or(end, |wake| wake.min(end)));
-        }
-    }
-
-    pub(super) fn close(&mut self) {
-        self.try_close().unwrap();
-    }
-
-    pub(super) fn try_close(&mut self) -> Result<(), EngineError> {
-        let end = now(&self.disk).after_ms(self.patience_ms);
-        loop {
-            if let Some(outcome) = self.sequencer.close(now(&self.disk)) {
-                return outcome;
-            }
-            self.turn();
-            self.sleep(now(&self.disk).after_ms(1));
-            assert!(self.disk.now() < end, "the close hangs");
-        }
-    }
-
-    pub(super) fn read_bytes(&mut self) -> u64 {
-        self.store().stats().read_bytes
-    }
-
-    pub(super) fn max_batch_bytes(&self) -> usize {
-        self.commands.max_batch_bytes
-    }
-
-    fn files_in_use(&mut self) -> usize {
-        self.store().files_in_use()
-    }
-}
+use crate::io::fault::{Fault, FaultKind, When};
+use crate::io::sim::Crash;
+use crate::types::{LeaderEpoch, Offset};
 
 fn survives_power_cut(seed: u64) -> bool {
     let mut node = Node::new(seed, small());
@@ -255,12 +73,12 @@ fn a_new_log_has_no_value_after_a_crash_in_the_deletion_of_the_old_one() {
     assert!((1..10).contains(&deleted));
 }
 
-/// The journal writes of some calls, without those that only mark the journal's end.
+/// The journal writes of some calls.
 fn syncs_of<T>(node: &mut Node, calls: impl FnOnce(&Node) -> Pending<T>) -> u64 {
-    let syncs = |node: &mut Node| node.store().commit_stats().frames - node.store().commit_stats().marks;
-    let before = syncs(node);
+    node.run_for(10);
+    let before = node.stats().journal_writes;
     node.wait(calls(node));
-    syncs(node) - before
+    node.stats().journal_writes - before
 }
 
 #[test]
@@ -425,39 +243,6 @@ fn a_full_disk_takes_a_truncation_inside_a_batch() {
     assert_eq!(node.wait(log.append_batch(batch(&["next"]))), Offset(2));
 }
 
-/// Only a checkpoint frees the journal, and it waits for the log's write-back, which pauses while a truncation is under way.
-#[test]
-fn a_truncation_that_waits_for_the_journal_lets_the_checkpoint_go_on() {
-    let mut node = Node::new(1, small());
-    let log = node.log(0);
-    node.wait(log.append_batch(Batch::of_values([&[7; 40_000][..]; 3]).unwrap()));
-    // After a restart, each attempt lasts until it has read the batch from the disk.
-    node.close();
-    let mut node = node.crash(Crash::Power, 1);
-    let (log, other) = (node.log(0), node.log(1));
-    node.used_when_grown(&other);
-    let stall = |ms: u64| Fault::new(FaultKind::Stall(ms * 1_000_000), When::Nth(0));
-    // A slow checkpoint lets the journal fill up.
-    node.disk.add_fault(stall(1_000).class(FileClass::Checkpoint));
-    node.store().request_checkpoint();
-    node.run_for(100);
-    // Too little for a write-back, until the next checkpoint asks for one.
-    node.wait(log.append([8; 20_000]));
-    while node.store().commit.has_data_room(80_000) {
-        node.wait(other.set_value([0; 70_000]));
-    }
-    // That checkpoint begins during the first attempt.
-    node.disk
-        .add_fault(stall(2_000).class(FileClass::Segment).kind(OpKind::Read));
-    // The two records that stay go through the journal again.
-    let truncation = log.truncate(Offset(2));
-    node.run_for(1_500);
-    assert_eq!(node.store().checkpoint.phase(), Phase::Draining);
-    assert!(!node.store().commit.has_data_room(80_000));
-    node.wait(truncation);
-    assert_eq!(node.wait(log.status()).end, Offset(2));
-}
-
 #[test]
 fn a_writer_that_awaits_room_queues_little() {
     let mut node = Node::new(1, small());
@@ -469,7 +254,8 @@ fn a_writer_that_awaits_room_queues_little() {
             node.wait(ready);
         }
         drop(log.append([0; 100_000]));
-        assert!(node.commands.backlog.bytes() < small().backlog_bytes() + 101_000);
+        let queued = node.stats().queued_bytes as usize + node.storage(|it| it.unsynced_bytes());
+        assert!(queued < small().backlog_bytes() + 120_000);
     }
     node.wait(logs[99].wait_for(Offset(2)));
 }
@@ -478,13 +264,13 @@ fn take_turns(seed: u64) {
     let mut node = Node::new(seed, small().open_files(32));
     for round in 0..4 {
         let logs: Vec<_> = (0..100).map(|number| node.log(number)).collect();
-        let value = vec![0; [100, 5_000, 70_000][(seed + round) as usize % 3]];
+        let value = vec![0; [100, 120_000, 70_000][(seed + round) as usize % 3]];
         let appends: Vec<_> = logs.iter().map(|log| log.append(&value)).collect();
         for (log, append) in logs.iter().zip(appends) {
             assert_eq!(node.wait(append), Offset(round));
             assert!(!node.wait(log.read_one(Offset(0))).is_empty());
-            let files = node.files_in_use();
-            assert!(files <= 56, "seed {seed} has {files} files in round {round}");
+            let files = node.stats().open_files;
+            assert!(files <= 32, "seed {seed} has {files} files in round {round}");
         }
         if (seed + round).is_multiple_of(2) {
             node.close();
@@ -494,94 +280,14 @@ fn take_turns(seed: u64) {
 }
 
 #[test]
-fn more_logs_than_descriptors_take_turns() {
-    (0..7).for_each(take_turns);
-}
-
-#[test]
-fn a_trim_frees_the_files_of_an_earlier_run() {
-    let mut node = Node::new(1, small());
-    let log = node.log(0);
-    let empty = node.used_when_grown(&log);
-    (0..200).for_each(|_| _ = node.wait(log.append([0; 100_000])));
-    let mut node = node.crash(Crash::Power, 1);
-    let trim = node.log(0).trim(Offset(200));
-    node.wait(trim);
-    node.run_for(15_000);
-    assert!(
-        node.disk.used() < empty + (3 << 20),
-        "{} bytes stay",
-        node.disk.used() - empty
-    );
-}
-
-/// A checkpoint captures one log before a write and one after it, while slow journal writes keep the write from its frame.
-fn is_write_atomic_in_snapshot(seed: u64) -> bool {
-    let mut node = Node::new(seed, small());
-    let logs: Vec<_> = (0..100).map(|number| node.log(number)).collect();
-    node.run_for(100);
-    let stall =
-        |ms: u64| Fault::new(FaultKind::Stall(ms * 1_000_000), When::From(0)).class(FileClass::Journal);
-    node.disk.add_fault(stall(50));
-    for _ in 0..2 {
-        drop(logs[1].append("in flight"));
-        node.turn();
-    }
-    node.store().request_checkpoint();
-    (0..2).for_each(|_| node.turn());
-    let mut write = WriteBatch::new();
-    write.set_value(&logs[0], "both").set_value(&logs[99], "both");
-    drop(node.write(write));
-    node.disk.clear_faults();
-    node.disk.add_fault(stall(60_000));
-    node.run_for(2_000);
-    node.disk.clear_faults();
-    let mut node = node.crash(Crash::Power, seed);
-    let values = [0, 99].map(|number| {
-        let value = node.log(number).value();
-        node.wait(value)
-    });
-    values[0] == values[1]
-}
-
-#[test]
-fn no_snapshot_has_a_part_of_a_write_and_with_the_canary_one_does() {
-    assert!((0..6).all(is_write_atomic_in_snapshot));
-    Canary::set(Some(Canary::SnapshotOvertakesChange));
-    assert!(!(0..6).all(is_write_atomic_in_snapshot));
-}
-
-/// The appends are so large that they bypass the journal.
-fn value_follows_its_append(seed: u64) -> bool {
-    let mut node = Node::new(
-        seed,
-        small()
-            .journal_bytes(32 << 20)
-            .memory_bytes(2 << 20)
-            .segment_bytes(64 << 20),
-    );
-    let log = node.log(0);
-    let follows = (0..60).all(|_| {
-        let mut append = log.append(vec![0; 400_000]);
-        node.wait(log.set_value("after it"));
-        poll(&mut append).is_ready()
-    });
-    assert!(!follows || node.store().stats().extents > 0);
-    follows
-}
-
-#[test]
-fn a_value_is_durable_no_sooner_than_the_appends_before_it_and_the_canary_is() {
-    assert!((0..3).all(value_follows_its_append));
-    Canary::set(Some(Canary::ValueOvertakesAppends));
-    assert!(!(0..3).all(value_follows_its_append));
+fn more_files_than_descriptors_take_turns() {
+    (0..3).for_each(take_turns);
 }
 
 /// So many changes are in flight that they take several frames. Each gives two logs a batch.
 fn is_write_atomic_in_journal(seed: u64) -> bool {
     let mut node = Node::new(seed, small());
     let logs = [node.log(0), node.log(1)];
-    // Both get their space ahead.
     (0..10).for_each(|_| logs.iter().for_each(|log| _ = node.wait(log.append([0; 50_000]))));
     for _ in 0..20 {
         let mut write = WriteBatch::new();
@@ -607,17 +313,115 @@ fn a_write_is_in_one_frame_and_the_canary_is_not() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_only_frame_after_an_erasure_does_not_stop_the_start() {
-    for pos in 0..40 {
-        let mut node = Node::new(1, small());
-        let (kept, deleted) = (node.log(0), node.log(1));
-        node.wait(kept.append("kept"));
-        node.wait(deleted.append("gone"));
-        node.wait(deleted.delete());
-        node.close();
-        assert!(node.disk.flip_bit("journal/1/0/001", BLOCK as u64 + pos, 0));
-        let mut node = node.crash(Crash::Power, 1);
-        let status = node.log(0).status();
-        assert_eq!(node.wait(status).end, Offset(1));
+fn a_follower_replaces_a_suffix_and_stores_its_vote_in_one_write_or_not_at_all() {
+    let mut whole = 0;
+    for steps in 0..12 {
+        let mut node = Node::new(steps, small());
+        let (log, reset, deleted) = (node.log(0), node.log(1), node.log(2));
+        drop(reset.append("old"));
+        node.wait(log.append_batch(batch(&["a", "b", "c", "d"])));
+        let mut write = WriteBatch::new();
+        write.trim(&log, Offset(1)).truncate(&log, Offset(2));
+        write
+            .start_epoch(&log, LeaderEpoch(5))
+            .append_at(&log, Offset(2), batch(&["e"]));
+        write
+            .set_value(&log, "vote")
+            .reset(&reset, Offset(70))
+            .delete(&deleted);
+        drop(node.write(write));
+        (0..steps % 4).for_each(|_| node.step());
+        let mut node = node.crash(Crash::Power, steps);
+        let (numbers, log, reset) = (node.wait(node.logs()), node.log(0), node.log(1));
+        let read = node.wait(log.read(Offset(1), usize::MAX));
+        let records = read.records_with_epochs().map(Result::unwrap);
+        let records = Vec::from_iter(records.map(|(epoch, it)| (epoch.0, it.value.unwrap()[0])));
+        let starts = [&log, &reset].map(|it| node.wait(it.status()).start.0);
+        let found = (numbers, records, starts, node.wait(log.value()));
+        if found.3.is_some() {
+            whole += 1;
+            assert_eq!(
+                found,
+                (
+                    vec![0, 1],
+                    vec![(0, b'b'), (5, b'e')],
+                    [1, 70],
+                    Some("vote".into())
+                )
+            );
+        } else {
+            assert_eq!(
+                found,
+                (vec![0, 1, 2], vec![(0, b'b'), (0, b'c'), (0, b'd')], [0, 0], None)
+            );
+        }
     }
+    assert!((1..12).contains(&whole));
+}
+
+#[test]
+fn a_write_is_checked_operation_by_operation_and_an_invalid_one_changes_nothing() {
+    let mut node = Node::new(1, small());
+    let log = node.log(0);
+    drop((log.append("a"), log.start_epoch(LeaderEpoch(5))));
+    node.wait(log.append("b"));
+    let before = node.wait(log.status());
+    let invalid: [fn(&mut WriteBatch, &LogHandle); 4] = [
+        |it, log| {
+            _ = it
+                .truncate(log, Offset(1))
+                .append_at(log, Offset(2), batch(&["c"]));
+        },
+        |it, log| _ = it.reset(log, Offset(0)).truncate(log, Offset(1)),
+        |it, log| {
+            _ = it
+                .start_epoch(log, LeaderEpoch(9))
+                .start_epoch(log, LeaderEpoch(8));
+        },
+        |it, log| _ = it.delete(log).set_value(log, ""),
+    ];
+    for fill in invalid {
+        let mut write = WriteBatch::new();
+        fill(&mut write, &log);
+        node.result(node.write(write)).unwrap_err();
+        assert_eq!(node.wait(log.status()), before);
+    }
+    let mut write = WriteBatch::new();
+    write.truncate(&log, Offset(1)).start_epoch(&log, LeaderEpoch(3));
+    node.wait(node.write(write));
+}
+
+#[test]
+fn status_values_and_recent_records_are_answered_without_the_engines_thread() {
+    let mut node = Node::new(1, small());
+    let (log, other) = (node.log(0), node.log(1));
+    drop((log.append("a"), other.set_value([7; 5_000])));
+    node.wait(log.set_value("vote"));
+    drop(log.append("in flight"));
+    assert_matches!(poll(&mut log.status()), std::task::Poll::Ready(Ok(it)) if it.end == Offset(1));
+    assert!(poll(&mut log.value()).is_ready() && poll(&mut other.value()).is_ready());
+    assert!(poll(&mut log.read_one(Offset(0))).is_ready());
+    assert!(poll(&mut log.with_pending().read_one(Offset(1))).is_ready());
+}
+
+/// A checkpoint captures a change whose journal write hangs.
+fn snapshot_waits_for_journal(seed: u64) -> bool {
+    let mut node = Node::new(seed, small());
+    let log = node.log(0);
+    node.run_for(100);
+    let stall = Fault::new(FaultKind::Stall(60_000_000_000), When::From(0));
+    node.disk.add_fault(stall.class(FileClass::Journal));
+    drop(log.append([7; 50_000]));
+    node.checkpoint();
+    node.disk.clear_faults();
+    let mut node = node.crash(Crash::Power, seed);
+    let read = node.log(0).read_one(Offset(0));
+    node.result(read).is_ok()
+}
+
+#[test]
+fn no_snapshot_has_a_change_that_is_not_durable_and_with_the_canary_one_does() {
+    assert!((0..6).all(snapshot_waits_for_journal));
+    Canary::set(Some(Canary::SnapshotOvertakesChange));
+    assert!(!(0..6).all(snapshot_waits_for_journal));
 }

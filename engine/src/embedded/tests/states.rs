@@ -3,21 +3,21 @@
 use std::assert_matches;
 use std::sync::Arc;
 
-use super::simulated::Node;
+use super::node::Node;
 use super::{batch, small};
-use crate::embedded::driver::Command;
-use crate::embedded::operation::LOGS;
-use crate::embedded::{EngineError, LogHandle, Pending, WriteBatch, log_id, upgrade};
-use crate::error::{AppendError, CommandError, FenceReason, ReadError};
+use crate::embedded::change::{Change, Operation};
+use crate::embedded::sequencer::{Order, Sequencer};
+use crate::embedded::storage::{Edit, LogNumber};
+use crate::embedded::{EngineError, LogHandle, Pending, WriteBatch};
+use crate::error::{AppendError, CommandError, ReadError};
 use crate::io::fault::{Fault, FaultKind, OpKind, When};
 use crate::io::sim::Crash;
-use crate::io::{Disk, DiskError, DiskOp, FileClass};
-use crate::store::Outbox;
+use crate::io::{DiskError, FileClass};
 use crate::types::{LeaderEpoch, Offset};
 
 static RECORD: [u8; 50_000] = [7; 50_000];
 
-/// Log 0 has a value and three records in a file. Log 1 is empty, and there is no log 2.
+/// Log 0 has a value and three records. Log 1 is empty, and there is no log 2.
 struct Rig {
     node: Node,
     log: LogHandle,
@@ -40,14 +40,13 @@ impl Rig {
     }
 
     fn checkpoint(mut self) -> Rig {
-        self.node.store().request_checkpoint();
-        self.node.run_for(200);
+        self.node.checkpoint();
         self
     }
 
-    fn restart(self, touch: impl FnOnce(&mut Node, &str)) -> Rig {
+    fn restart(self, touch: impl FnOnce(&mut Node)) -> Rig {
         let mut node = self.checkpoint().node;
-        touch(&mut node, &format!("logs/{}", log_id(0).dir_name()));
+        touch(&mut node);
         let mut node = node.crash(Crash::Kill, 1);
         let log = node.log(0);
         node.run_for(200);
@@ -61,13 +60,6 @@ impl Rig {
         self
     }
 
-    /// As an earlier release has, after it lost a part of its journal.
-    fn fence_as_damaged(&mut self, log: &LogHandle) {
-        let store = self.node.store();
-        let no = store.find_no(log.id()).unwrap();
-        store.fence_partition(no, FenceReason::Damaged, &mut Outbox::default());
-    }
-
     fn outcome<T>(&mut self, pending: Pending<T>) -> &'static str {
         name(self.node.result(pending))
     }
@@ -77,7 +69,7 @@ impl Rig {
         write
             .append(&self.log, batch(&["a"]))
             .set_value(&self.log, "next");
-        self.outcome(write.submit(self.log.commands()))
+        self.outcome(write.submit(self.log.shared()))
     }
 }
 
@@ -126,16 +118,16 @@ const CALLS: [(&str, Call); 25] = [
     ("wait_for", |it| it.outcome(it.log.wait_for(Offset(1)))),
     ("ready", |it| it.outcome(it.log.ready())),
     ("log", |it| {
-        it.outcome(LogHandle::open(log_id(0), it.log.commands()))
+        it.outcome(LogHandle::open(LogNumber(0), it.log.shared()))
     }),
     ("new_log", |it| {
-        it.outcome(LogHandle::open(log_id(2), it.log.commands()))
+        it.outcome(LogHandle::open(LogNumber(2), it.log.shared()))
     }),
     ("existing_log", |it| {
-        it.outcome(LogHandle::find(log_id(0), it.log.commands()))
+        it.outcome(LogHandle::find(LogNumber(0), it.log.shared()))
     }),
     ("logs", |it| {
-        it.outcome(it.log.commands().call(|reply| Command::List(LOGS, reply)))
+        it.outcome(it.log.shared().call((Order::All, None), Sequencer::list))
     }),
     ("close", |it| name(it.node.try_close())),
 ];
@@ -199,12 +191,11 @@ fn full_disk() {
     let state = |mut rig: Rig| {
         rig.node.run_for(100);
         rig.node.fill_disk(0);
-        let full = Fault::new(FaultKind::Error(DiskError::NoSpace), When::From(0));
-        rig.node.disk.add_fault(full.kind(OpKind::Allocate));
-        // The log has no allocated space after a restart.
-        rig.restart(|_, _| ())
+        let filler = rig.node.log(1);
+        while rig.node.result(filler.append([0; 20_000])).is_ok() {}
+        rig.restart(|_| ())
     };
-    check(state, &[("NoSpace", &["append"])]);
+    check(state, &[("NoSpace", &["append append_batch append_at write"])]);
 }
 
 #[test]
@@ -215,15 +206,18 @@ fn failed_journal_write_of_an_append() {
 
 #[test]
 fn failed_journal_write_of_another_change() {
-    let changes: [fn(&LogHandle) -> Pending<()>; 5] = [
+    let errors = [CHANGES, FENCED_ENGINE, BOUNDS, "log existing_log"];
+    check(
+        |rig| rig.fail_journal_in(LogHandle::delete),
+        &[("Fenced", &errors), ("Fenced", &[READS])],
+    );
+    let changes: [fn(&LogHandle) -> Pending<()>; 4] = [
         |log| log.set_value("unknown"),
         |log| log.start_epoch(LeaderEpoch(1)),
         |log| log.trim(Offset(1)),
         |log| log.truncate(Offset(2)),
-        LogHandle::delete,
     ];
     for change in changes {
-        let errors = [CHANGES, FENCED_ENGINE, BOUNDS, "log existing_log"];
         check(|rig| rig.fail_journal_in(change), &[("Fenced", &errors)]);
     }
 }
@@ -231,60 +225,38 @@ fn failed_journal_write_of_another_change() {
 #[test]
 fn failed_sync() {
     let state = |mut rig: Rig| {
-        rig.fail(OpKind::SyncAll, None);
+        rig.fail(OpKind::Write, Some(FileClass::Checkpoint));
         rig.checkpoint()
     };
     check(state, &[("Fenced", &[CHANGES, FENCED_ENGINE])]);
 }
 
 #[test]
-fn failed_segment_write() {
-    let state = |mut rig: Rig| {
-        rig.fail(OpKind::Write, Some(FileClass::Segment));
-        let mut rig = rig.checkpoint();
-        rig.node.disk.clear_faults();
-        rig
-    };
-    check(state, &[("Fenced", &[CHANGES, "close"])]);
-}
-
-#[test]
-fn missing_files() {
-    let remove = |node: &mut Node, dir: &str| {
-        for file in node.disk.names(dir).unwrap() {
-            node.disk.lose_file(&format!("{dir}/{}", file.name));
-        }
-        let path = dir.to_owned();
-        node.disk.run(vec![DiskOp::RemoveDir { path }]).unwrap();
-    };
-    check(
-        |rig| rig.restart(remove),
-        &[("Fenced", &[CHANGES, READS, "close"])],
-    );
-}
-
-#[test]
 fn damaged_records() {
-    let flip = |node: &mut Node, dir: &str| {
-        for pos in [75_000, 125_000] {
-            assert!(node.disk.flip_bit(&format!("{dir}/{:020}.log", 0), pos, 0));
-        }
+    let flip = |node: &mut Node| {
+        let (path, first) = node.place_of(&RECORD);
+        assert!(
+            [75_000, 125_000]
+                .iter()
+                .all(|pos| node.disk.flip_bit(&path, first + pos, 0))
+        );
     };
-    check(|rig| rig.restart(flip), &[("Damaged", &[READS, "truncate"])]);
+    check(|rig| rig.restart(flip), &[("Damaged", &[READS])]);
 }
 
 #[test]
 fn damaged_log() {
     let state = |mut rig: Rig| {
-        rig.fence_as_damaged(&rig.log.clone());
-        rig.restart(|_, _| ())
+        let fence = Change::of(LogNumber(0), Operation::Edit(Edit::Fence));
+        rig.node.wait(rig.node.shared.change(fence, None, |(), _| ()));
+        rig.restart(|_| ())
     };
     check(state, &[("Fenced", &[CHANGES, BOUNDS, "close"])]);
 }
 
 #[test]
 fn a_wait_ends_with_any_fence() {
-    for class in [FileClass::Journal, FileClass::Segment] {
+    for class in [FileClass::Journal, FileClass::Checkpoint] {
         let mut rig = Rig::new();
         let before = rig.log.wait_for(Offset(9));
         rig.fail(OpKind::Write, Some(class));
@@ -298,16 +270,16 @@ fn a_wait_ends_with_any_fence() {
 fn a_change_in_flight_is_fenced_when_the_ring_fails() {
     let mut rig = Rig::new();
     let change = rig.log.set_value("unknown");
-    rig.node.fail_ring();
+    rig.node.shared.end();
     assert_eq!(rig.outcome(change), "Fenced");
 }
 
 #[test]
 fn a_log_whose_creation_was_fenced_is_not_found() {
-    let create = |log: &LogHandle| LogHandle::open(log_id(2), log.commands());
+    let create = |log: &LogHandle| LogHandle::open(LogNumber(2), log.shared());
     let mut rig = Rig::new().fail_journal_in(create);
     assert_eq!(
-        rig.outcome(LogHandle::find(log_id(2), rig.log.commands())),
+        rig.outcome(LogHandle::find(LogNumber(2), rig.log.shared())),
         "Fenced"
     );
 }
@@ -335,46 +307,24 @@ fn a_failure_outlasts_the_deletion_and_the_creation_of_its_log() {
     drop((log.delete(), log.append("first")));
     let log = node.log(0);
     let second = log.append_at(Offset(1), batch(&["second"]));
-    assert_matches!(node.result(second), Err(EngineError::Cancelled(cause)) if cause.contains("deleted"));
+    assert_matches!(node.result(second), Err(EngineError::Cancelled(cause)) if matches!(*cause, EngineError::Deleted(0)));
     assert_eq!(node.wait(log.append("first")), Offset(0));
 }
 
 #[test]
 fn a_listing_shows_the_earlier_calls_and_no_later_one() {
     let Rig { mut node, log } = Rig::new();
-    let (other, commands) = (node.log(1), Arc::clone(&node.commands));
+    let (other, commands) = (node.log(1), Arc::clone(&node.shared));
     let first = node.logs();
     drop(log.delete());
     let second = node.logs();
     drop((
-        LogHandle::open(log_id(0), &commands),
+        LogHandle::open(LogNumber(0), &commands),
         other.delete(),
-        LogHandle::open(log_id(2), &commands),
+        LogHandle::open(LogNumber(2), &commands),
     ));
     let third = node.logs();
     drop(log.delete());
     let lists = [first, second, third].map(|it| node.wait(it));
     assert_eq!(lists, [&[0, 1][..], &[1], &[0, 2]]);
-}
-
-#[test]
-fn a_damaged_log_of_an_earlier_release_is_converted_and_gives_no_value() {
-    let mut rig = Rig::new();
-    let old = [0, 1].map(|number| {
-        let id = upgrade::value_of(log_id(number));
-        let old = rig.node.wait(LogHandle::open(id, rig.log.commands()));
-        rig.node.wait(old.append("old vote"));
-        old
-    });
-    rig.fence_as_damaged(&rig.log.clone());
-    rig.fence_as_damaged(&old[1]);
-    let Rig { mut node, log } = rig.restart(|_, _| ());
-    let commands = Arc::clone(&node.commands);
-    let conversion = std::thread::spawn(move || upgrade::run(&commands));
-    while !conversion.is_finished() {
-        node.run_for(1);
-    }
-    conversion.join().unwrap().unwrap();
-    let values = [log.value(), node.log(1).value()].map(|it| name(node.result(it)));
-    assert_eq!(values, ["Fenced", "ValueLost(1)"]);
 }

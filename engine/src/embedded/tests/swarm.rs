@@ -1,4 +1,4 @@
-//! The library's simulator: every call in random order, with crashes, tiny segments, few descriptors, a full disk and lost writes.
+//! The library's simulator: every call in random order, with crashes, few descriptors, a full disk and lost writes.
 //!
 //! No call may panic or hang. Each log must be as a prefix of its changes left it, which includes all that were acknowledged,
 //! and a write must be in all its logs or in none. `LIBRARY_SEEDS=FIRST..END` chooses the seeds.
@@ -8,14 +8,15 @@ use std::panic::catch_unwind;
 use std::task::Poll;
 
 use super::model::{Found, Id, State, Step, batch_of, bytes_of, id_of};
-use super::simulated::{Node, poll};
+use super::node::{Node, poll};
 use crate::canary::Canary;
-use crate::embedded::{EngineError, Fetched, LogHandle, Options, Pending, WriteBatch, log_id};
+use crate::embedded::storage::LogNumber;
+use crate::embedded::{EngineError, Fetched, LogHandle, Options, Pending, WriteBatch};
 use crate::error::{AppendError, CommandError, ReadError};
 use crate::io::FileClass;
 use crate::io::fault::{Fault, FaultKind, When};
 use crate::io::rng::Rng;
-use crate::io::sim::Crash;
+use crate::io::sim::{Crash, SimConfig, SimDisk};
 use crate::types::{LeaderEpoch, Offset};
 
 const ROUNDS: usize = 14;
@@ -72,6 +73,8 @@ struct Run {
     /// From then on, calls may fail for it.
     was_full: bool,
     has_lost_writes: bool,
+    /// The loss of the last write before a crash looks as if that had not completed, so this round ends quietly.
+    is_losing: bool,
 }
 
 impl Run {
@@ -80,9 +83,17 @@ impl Run {
         let options = Options::default()
             .journal_bytes(*rng.pick(&[8 << 20, 8 << 20, 32 << 20]))
             .memory_bytes(*rng.pick(&[1 << 20, 8 << 20]))
-            .segment_bytes(*rng.pick(&[4 << 10, 20 << 10, 64 << 10, 1 << 20, 256 << 20]))
+            .segment_bytes(*rng.pick(&[4 << 10, 256 << 20]))
             .open_files(*rng.pick(&[32, 1_000]));
-        let (mut node, logs) = (Node::new(seed, options), *rng.pick(&[1, 3, 12, 40]));
+        let config = SimConfig {
+            reserves_all: rng.odds(1, 2),
+            grain: *rng.pick(&[4 << 10, 4 << 10, 16 << 10]),
+            ..SimConfig::default()
+        };
+        let (mut node, logs) = (
+            Node::open(SimDisk::new(seed, config), options),
+            *rng.pick(&[1, 3, 12, 40]),
+        );
         node.patience_ms = 30_000;
         let mut state = State::default();
         state.apply(&Step::Open);
@@ -95,6 +106,7 @@ impl Run {
                 &[300, 1_000],
                 &[8, 300, 9_000],
                 &[300, 9_000, 18_000],
+                &[18_000],
             ]),
             rng,
             node,
@@ -102,6 +114,7 @@ impl Run {
             last_id: 0,
             was_full: false,
             has_lost_writes: false,
+            is_losing: false,
         }
     }
 
@@ -133,7 +146,21 @@ impl Run {
         let (ids, len) = self.new_ids(6);
         let offsets = |pending| outcome(pending, |it: Offset| vec![it.0]);
         let (step, outcome) = match self.rng.below(200) {
-            0..80 => (
+            0..25 => {
+                let append = |id: &Id| {
+                    (
+                        Step::Append(None, vec![*id]),
+                        offsets(log.append(bytes_of(*id, len))),
+                    )
+                };
+                let mut appends = Vec::from_iter(ids.iter().map(append));
+                let last = appends.pop().unwrap();
+                appends
+                    .into_iter()
+                    .for_each(|(step, outcome)| self.push(vec![(at, step)], outcome));
+                last
+            }
+            25..80 => (
                 Step::Append(None, ids.clone()),
                 offsets(log.append_batch(batch_of(&ids, len))),
             ),
@@ -157,7 +184,7 @@ impl Run {
             ),
             _ => {
                 self.push(vec![(at, Step::Delete)], done(log.delete()));
-                (Step::Open, done(LogHandle::open(log.id(), &self.node.commands)))
+                (Step::Open, done(LogHandle::open(log.number(), &self.node.shared)))
             }
         };
         self.push(vec![(at, step)], outcome);
@@ -170,14 +197,26 @@ impl Run {
                 self.rng.below(self.handles.len() as u64) as usize,
                 self.new_ids(2),
             );
-            let (log, len) = (&self.handles[at], len.min(9_000));
-            if self.rng.below(3) == 0 {
-                write.set_value(log, bytes_of(ids[0], len));
-                steps.push((at, Step::SetValue(ids[0])));
-            } else {
-                write.append(log, batch_of(&ids, len));
-                steps.push((at, Step::Append(None, ids)));
-            }
+            let (log, len, state) = (&self.handles[at], len.min(9_000), &self.expected[at]);
+            let (within, epoch) = (self.rng.between(state.start, state.end()), state.epoch + 2);
+            let (step, _) = match self.rng.below(30) {
+                0..12 => (
+                    Step::Append(None, ids.clone()),
+                    write.append(log, batch_of(&ids, len)),
+                ),
+                12..20 => (
+                    Step::SetValue(ids[0]),
+                    write.set_value(log, bytes_of(ids[0], len)),
+                ),
+                20..23 => (Step::Truncate(within), write.truncate(log, Offset(within))),
+                23..27 => (Step::Trim(within), write.trim(log, Offset(within))),
+                27..29 => (
+                    Step::StartEpoch(epoch),
+                    write.start_epoch(log, LeaderEpoch(epoch)),
+                ),
+                _ => (Step::Reset(within + 3), write.reset(log, Offset(within + 3))),
+            };
+            steps.push((at, step));
         }
         let offsets = |offsets: Vec<Offset>| offsets.iter().map(|it| it.0).collect();
         self.push(steps, outcome(self.node.write(write), offsets));
@@ -221,7 +260,7 @@ impl Run {
             EngineError::Append(AppendError::NoSpace) | EngineError::Command(CommandError::NoSpace) => {
                 self.was_full
             }
-            EngineError::Read(ReadError::Damaged { .. }) => self.has_lost_writes,
+            EngineError::Read(ReadError::Damaged { .. }) | EngineError::ValueLost(_) => self.has_lost_writes,
             // The log's deletion was followed by an open that found no space.
             EngineError::Deleted(_) => self.was_full,
             _ => false,
@@ -253,10 +292,17 @@ impl Run {
                 is_valid && !is_cancelled && *found == offsets,
                 "{steps:?} gave {found:?}"
             ),
-            Some(Err(error)) => assert!(
-                !is_valid || is_cancelled || self.is_excused(error),
-                "{steps:?}: {error}"
-            ),
+            Some(Err(error)) => {
+                let frees = |it: &Step| {
+                    matches!(
+                        it,
+                        Step::Truncate(_) | Step::Trim(_) | Step::Reset(_) | Step::Delete
+                    )
+                };
+                let must_succeed = steps.iter().all(|(_, it)| frees(it));
+                let is_excused = !must_succeed && self.is_excused(error);
+                assert!(!is_valid || is_cancelled || is_excused, "{steps:?}: {error}");
+            }
             None => {}
         }
         for (log, state) in after {
@@ -318,9 +364,11 @@ impl Run {
         for (at, log) in logs.into_iter().enumerate() {
             let handle = self
                 .node
-                .result(LogHandle::find(log_id(at as u32), &self.node.commands));
+                .result(LogHandle::find(LogNumber(at as u32), &self.node.shared));
             let found = handle.unwrap().map(|it| Found::read(&mut self.node, &it));
-            let is_damaged = found.as_ref().is_some_and(|it| it.records.contains(&None));
+            let is_damaged = found
+                .as_ref()
+                .is_some_and(|it| it.records.contains(&None) || it.value.is_none());
             assert!(
                 self.has_lost_writes || !is_damaged,
                 "log {at} is damaged: {found:?}"
@@ -358,18 +406,19 @@ impl Run {
     }
 
     fn disturb(&mut self, loses_writes: bool) {
+        self.node.let_callers_write();
         match self.rng.below(16) {
-            0 => {
+            0 | 8 => {
                 self.node.fill_disk(*self.rng.pick(&[0, 100_000, 1 << 20]));
                 self.was_full = true;
             }
-            1 | 2 if loses_writes => {
-                self.node
-                    .disk
-                    .add_fault(Fault::new(FaultKind::Lose, When::From(0)).class(FileClass::Segment));
-                self.has_lost_writes = true;
+            // Two in a row would be refused.
+            1 | 2 if loses_writes && !self.has_lost_writes => {
+                let fault = Fault::new(FaultKind::Lose, When::Nth(self.rng.below(20)));
+                self.node.disk.add_fault(fault.class(FileClass::Journal));
+                (self.has_lost_writes, self.is_losing) = (true, true);
             }
-            3..8 => self.node.store().request_checkpoint(),
+            3..8 => self.node.request_checkpoint(),
             _ => {}
         }
     }
@@ -385,9 +434,13 @@ impl Run {
                 _ => self.change(at),
             }
             if self.rng.below(40) == 0 {
-                self.node.store().request_checkpoint();
+                self.node.request_checkpoint();
             }
-            (0..self.rng.below(pause)).for_each(|_| self.node.step());
+            match self.rng.below(pause) {
+                // A writer that waits for its changes.
+                2 if pause == 3 => _ = self.node.result(self.handles[at].status()),
+                steps => (0..steps).for_each(|_| self.node.step()),
+            }
         }
     }
 
@@ -396,17 +449,13 @@ impl Run {
         self.submit_calls();
         let (crashes, steps) = (self.rng.below(2) == 0, *self.rng.pick(&[1, 10, 300]));
         (0..self.rng.below(steps)).for_each(|_| self.node.step());
-        let logs = self.histories(!crashes);
+        let logs = self.histories(!crashes || self.is_losing);
         self.node.disk.clear_faults();
-        self.node.disk.set_capacity(None);
+        if std::mem::take(&mut self.is_losing) {
+            self.node.run_for(100);
+        }
         if !crashes {
-            self.node
-                .run_for(
-                    *self
-                        .rng
-                        .pick(&[0, 0, 30, 12_000])
-                        .max(if self.was_full { &1_500 } else { &0 }),
-                );
+            self.node.run_for(*self.rng.pick(&[0, 0, 30, 70_000]));
         }
         let closes = !crashes && self.rng.below(4) == 0;
         if closes {
@@ -416,7 +465,10 @@ impl Run {
             let kind = *self.rng.pick(&[Crash::Power, Crash::Kill]);
             self.node = self.node.crash(kind, self.rng.bits());
             (0..self.rng.below(30)).for_each(|_| self.node.step());
-            self.was_full = false;
+        }
+        self.node.disk.set_capacity(None);
+        if std::mem::take(&mut self.was_full) {
+            self.node.run_for(1_500);
         }
         self.settle(logs);
         self
@@ -445,7 +497,15 @@ fn every_log_is_a_prefix_of_its_calls() {
 
 #[test]
 fn the_canaries_are_caught() {
-    for canary in [Canary::EmbeddedAckBeforeSync, Canary::FailureCancelsNothing] {
+    let canaries = [
+        Canary::EmbeddedAckBeforeSync,
+        Canary::FailureCancelsNothing,
+        Canary::TornBatchIsReplayed,
+        Canary::CheckpointBeforeSync,
+        Canary::NoDirectorySync,
+        Canary::SmallGrain,
+    ];
+    for canary in canaries {
         Canary::set(Some(canary));
         assert!(!(0..300).all(passes), "{canary:?}");
     }

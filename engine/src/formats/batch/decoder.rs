@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind, Read};
 use std::ops::Deref;
 
 use flate2::{Decompress, FlushDecompress, Status};
+#[cfg(any(test, feature = "zstd"))]
 use zstd_safe::{DCtx, InBuffer, OutBuffer};
 
 use super::{BatchError, HEADER_BYTES};
@@ -41,6 +42,7 @@ pub(super) enum Decoder<B: Deref<Target = [u8]>> {
     Gzip(Input<B>, Decompress),
     Snappy(Input<B>, Snappy),
     Lz4(Box<lz4::Frames<B>>),
+    #[cfg(any(test, feature = "zstd"))]
     Zstd(Input<B>, DCtx<'static>),
 }
 
@@ -55,6 +57,7 @@ impl<B: Deref<Target = [u8]>> Decoder<B> {
             GZIP => Decoder::Gzip(input, Decompress::new_gzip(GZIP_WINDOW_BITS)),
             SNAPPY => Decoder::Snappy(input, Snappy::default()),
             LZ4 => Decoder::Lz4(Box::new(lz4::open(input))),
+            #[cfg(any(test, feature = "zstd"))]
             ZSTD => Decoder::Zstd(input, DCtx::create()),
             other => return Err(BatchError::Codec(other)),
         })
@@ -67,6 +70,7 @@ impl<B: Deref<Target = [u8]>> Decoder<B> {
             Decoder::Gzip(input, state) => gzip(input, state, out)?,
             Decoder::Snappy(input, state) => state.decode(input, out)?,
             Decoder::Lz4(frames) => frames.read(out).map(|written| (written, written == 0))?,
+            #[cfg(any(test, feature = "zstd"))]
             Decoder::Zstd(input, state) => zstd(input, state, out)?,
         };
         let left = self.input_left();
@@ -83,9 +87,9 @@ impl<B: Deref<Target = [u8]>> Decoder<B> {
 
     fn input_left(&self) -> usize {
         match self {
-            Decoder::Gzip(input, _) | Decoder::Snappy(input, _) | Decoder::Zstd(input, _) => {
-                input.rest().len()
-            }
+            Decoder::Gzip(input, _) | Decoder::Snappy(input, _) => input.rest().len(),
+            #[cfg(any(test, feature = "zstd"))]
+            Decoder::Zstd(input, _) => input.rest().len(),
             Decoder::Lz4(frames) => frames.get_ref().get_ref().1.rest().len(),
         }
     }
@@ -141,6 +145,7 @@ fn gzip(
 }
 
 /// Returns the bytes written and whether a zstd frame ended.
+#[cfg(any(test, feature = "zstd"))]
 fn zstd(
     input: &mut Input<impl Deref<Target = [u8]>>,
     state: &mut DCtx<'_>,

@@ -4,9 +4,12 @@ use std::io::{self, ErrorKind, Write};
 
 use flate2::write::GzEncoder;
 use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
+#[cfg(any(test, feature = "zstd"))]
 use zstd_safe::{CCtx, InBuffer, OutBuffer};
 
-use super::decoder::{GZIP, LZ4, SNAPPY, XERIAL, ZSTD};
+#[cfg(any(test, feature = "zstd"))]
+use super::decoder::ZSTD;
+use super::decoder::{GZIP, LZ4, SNAPPY, XERIAL};
 
 /// The format's version, and the oldest one that can read it.
 const XERIAL_VERSIONS: [u8; 8] = [0, 0, 0, 1, 0, 0, 0, 1];
@@ -17,11 +20,13 @@ pub(super) enum Encoder {
     Gzip(Box<GzEncoder<Vec<u8>>>),
     Snappy(Vec<u8>, Box<snap::raw::Encoder>),
     Lz4(Box<FrameEncoder<Vec<u8>>>),
+    #[cfg(any(test, feature = "zstd"))]
     Zstd(Vec<u8>, CCtx<'static>),
 }
 
 impl Encoder {
     /// Exactly `total` bytes of records must follow: zstd sizes its tables by that, and states it in the frame.
+    #[cfg_attr(not(any(test, feature = "zstd")), expect(unused_variables))]
     pub(super) fn new(codec: u16, header: &[u8], total: usize) -> io::Result<Encoder> {
         let out = header.to_vec();
         Ok(match codec {
@@ -35,6 +40,7 @@ impl Encoder {
                 let frame = FrameInfo::new().block_size(BlockSize::Max64KB);
                 Encoder::Lz4(Box::new(FrameEncoder::with_frame_info(frame, out)))
             }
+            #[cfg(any(test, feature = "zstd"))]
             ZSTD => {
                 let mut state = CCtx::create();
                 state
@@ -58,6 +64,7 @@ impl Encoder {
                 out.extend((block.len() as u32).to_be_bytes());
                 out.extend(block);
             }
+            #[cfg(any(test, feature = "zstd"))]
             Encoder::Zstd(out, state) => {
                 let mut input = InBuffer::around(records);
                 while input.pos() < records.len() {
@@ -73,7 +80,9 @@ impl Encoder {
     /// The size of the batch so far, without what the codec holds back.
     pub(super) fn len(&self) -> usize {
         match self {
-            Encoder::Plain(out) | Encoder::Snappy(out, _) | Encoder::Zstd(out, _) => out.len(),
+            Encoder::Plain(out) | Encoder::Snappy(out, _) => out.len(),
+            #[cfg(any(test, feature = "zstd"))]
+            Encoder::Zstd(out, _) => out.len(),
             Encoder::Gzip(state) => state.get_ref().len(),
             Encoder::Lz4(state) => state.get_ref().len(),
         }
@@ -84,6 +93,7 @@ impl Encoder {
             Encoder::Plain(out) | Encoder::Snappy(out, _) => Ok(out),
             Encoder::Gzip(state) => state.finish(),
             Encoder::Lz4(state) => Ok(state.finish()?),
+            #[cfg(any(test, feature = "zstd"))]
             Encoder::Zstd(mut out, mut state) => {
                 while state.end_stream(&mut spare(&mut out)).map_err(zstd_error)? > 0 {}
                 Ok(out)
@@ -93,12 +103,14 @@ impl Encoder {
 }
 
 /// The spare capacity of `out`. Writing to it extends `out`.
+#[cfg(any(test, feature = "zstd"))]
 fn spare(out: &mut Vec<u8>) -> OutBuffer<'_, Vec<u8>> {
     out.reserve(16 << 10);
     let end = out.len();
     OutBuffer::around_pos(out, end)
 }
 
+#[cfg(any(test, feature = "zstd"))]
 fn zstd_error(code: zstd_safe::ErrorCode) -> io::Error {
     io::Error::other(zstd_safe::get_error_name(code))
 }

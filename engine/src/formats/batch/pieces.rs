@@ -2,7 +2,7 @@
 //!
 //! Only the library's batches have one. It follows the last record, where a reader that counts records never looks, and inside the
 //! batch's length and CRC. A *piece* is a run of whole records. The table holds the batch's running CRC at each piece's end, so it
-//! implies the batch's label, and the index can vouch for it. `docs/internals/formats.md` has the layout.
+//! implies the batch's label, and the index can vouch for it. `docs/internals/library.md` has the layout.
 
 use std::ops::Range;
 

@@ -6,13 +6,18 @@ use crate::types::Now;
 /// host is suspended: a broker that resumes must know that its cluster has moved on.
 #[must_use]
 pub fn now() -> Now {
-    let mono = read(libc::CLOCK_BOOTTIME);
     Now {
-        mono: (mono.tv_sec as u64)
-            .saturating_mul(1_000_000_000)
-            .saturating_add(mono.tv_nsec as u64),
+        mono: mono(),
         wall_ms: wall_ms(),
     }
+}
+
+#[inline]
+pub(crate) fn mono() -> u64 {
+    let mono = read(libc::CLOCK_BOOTTIME);
+    (mono.tv_sec as u64)
+        .saturating_mul(1_000_000_000)
+        .saturating_add(mono.tv_nsec as u64)
 }
 
 #[inline]

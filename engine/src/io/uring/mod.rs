@@ -45,7 +45,7 @@ use thiserror::Error;
 
 #[doc(hidden)]
 pub use block_queue::BlockQueue;
-pub(crate) use clock::{futex_time, wall_ms};
+pub(crate) use clock::{futex_time, mono, wall_ms};
 #[doc(hidden)]
 pub use clock::{now, thread_cpu_ns};
 pub(super) use helper::eventfd;
@@ -431,6 +431,11 @@ impl Reactor {
     #[must_use]
     pub fn disk_pending(&self) -> usize {
         self.disk.pending()
+    }
+
+    /// Whether some file had to be opened without direct I/O.
+    pub(crate) fn refuses_direct_io(&self) -> bool {
+        self.disk.direct_refused()
     }
 
     /// Queues a disk operation. The next turn submits it, and it completes in that turn or a later one.

@@ -4,9 +4,7 @@
 //! each other in memory is placed at the same offset within a block, after a gap of zeros, so that the frame can share its
 //! whole blocks with the tail.
 
-use std::collections::VecDeque;
 use std::mem;
-use std::ops::Range;
 
 use super::writer::FrameWriter;
 use super::{Body, Directory, FRAME_HEADER_BYTES, FrameHeader, FrameStamp, MAX_RECORDS, RedoRecord};
@@ -94,20 +92,13 @@ impl Layout {
     }
 }
 
-/// Bounds on the records of a frame, which do not apply to its first, nor to those that are joined to that.
+/// Bounds on the records of a frame, which do not apply to its first.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     /// Of the directory and the bodies.
     pub(crate) bytes: usize,
     /// The same with the gaps.
     pub(crate) room: usize,
-}
-
-impl Limits {
-    const NONE: Limits = Limits {
-        bytes: usize::MAX,
-        room: usize::MAX,
-    };
 }
 
 #[derive(Debug, Default)]
@@ -118,10 +109,6 @@ pub(crate) struct Group {
     totals: Totals,
     writer: FrameWriter,
     has_watermarks: bool,
-    /// The entries that have left.
-    consumed: u64,
-    /// Entries that must share a frame, counted from the first that was ever pushed.
-    joined: VecDeque<Range<u64>>,
 }
 
 impl Group {
@@ -131,7 +118,13 @@ impl Group {
         for (record, body) in records {
             group.push(record, body.into_pieces());
         }
-        let mut layout = group.select(count, Limits::NONE);
+        let mut layout = group.select(
+            count,
+            Limits {
+                bytes: usize::MAX,
+                room: usize::MAX,
+            },
+        );
         group.place(&mut layout, prev_dir, grain);
         (group, layout)
     }
@@ -172,15 +165,6 @@ impl Group {
         });
     }
 
-    /// Makes the last `count` records share a frame, so that a crash leaves all of them or none.
-    pub(crate) fn join_last(&mut self, count: u64) {
-        assert!(count as usize <= MAX_RECORDS.min(self.entries.len()));
-        let end = self.consumed + self.entries.len() as u64;
-        if count > 1 {
-            self.joined.push_back(end - count..end);
-        }
-    }
-
     pub(crate) fn has_watermarks(&self) -> bool {
         self.has_watermarks
     }
@@ -194,16 +178,6 @@ impl Group {
     /// Chooses the records of the next frame, and sets their `body_at`. They stay in the group.
     pub(crate) fn lay_out(&mut self, limits: Limits, prev_dir: usize, grain: usize) -> Layout {
         let mut layout = self.select(MAX_RECORDS, limits);
-        let end = self.consumed + layout.records as u64;
-        if let Some(split) = self
-            .joined
-            .iter()
-            .find(|it| it.end > end)
-            .filter(|it| it.start < end)
-        {
-            let end = if split.start > self.consumed { split.start } else { split.end };
-            layout = self.select((end - self.consumed) as usize, Limits::NONE);
-        }
         self.place(&mut layout, prev_dir, grain);
         layout
     }
@@ -301,10 +275,6 @@ impl Group {
             body_crc: frame.pad_to(layout.frame_bytes),
         };
         self.entries.consume(layout.records);
-        self.consumed += layout.records as u64;
-        while self.joined.front().is_some_and(|it| it.end <= self.consumed) {
-            self.joined.pop_front();
-        }
         self.pieces.consume(taken);
         self.totals.remove(layout.totals);
         self.has_watermarks &= layout.watermarks.1 == 0;

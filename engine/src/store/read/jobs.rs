@@ -14,7 +14,6 @@ use super::plan::{
     Span, cached_bytes, copy_range, disk_bytes, memory_bytes, next_for_bytes, next_for_epochs,
     next_for_offset, not_found, range_end, refuse, truncation_point,
 };
-use super::record::{Progress, RecordRead};
 use super::search::{Hit, Search};
 use super::shared::{SharedReads, Start};
 use super::times::{Target, next_for_time};
@@ -81,23 +80,14 @@ struct Job {
     narrow: bool,
     /// For a truncation: the bytes of the first block that precede the requested range.
     lead: Vec<u8>,
-    shortcut: Shortcut,
     /// Of the segment when the disk read began, if its bytes are to be cached.
     cache_key: Option<CacheKey>,
-}
-
-/// Whether a job reads only a piece of a batch.
-#[derive(Debug)]
-enum Shortcut {
-    Possible,
-    Taken(Box<RecordRead>),
-    Impossible,
 }
 
 impl Job {
     /// Returns the read size for a request of `bytes`.
     fn wanted(&self, bytes: usize) -> ReadSize {
-        if self.narrow || matches!(self.kind, JobKind::Record(_)) {
+        if self.narrow {
             ReadSize::Interval
         } else {
             ReadSize::About((bytes as u64).clamp(READ_AHEAD, MAX_READ))
@@ -113,43 +103,6 @@ impl Job {
     fn reindex(&mut self, segment: Offset) -> Step {
         self.reindexed = true;
         Step::DropIndex(segment)
-    }
-
-    /// The part of its interval that a read of one record needs next, if that is not all of it.
-    fn plan_shortcut(&mut self, log: &Log, segment: Offset) -> Option<Range<Pos>> {
-        let (JobKind::Record(request), Shortcut::Possible | Shortcut::Taken(_)) =
-            (&self.kind, &self.shortcut)
-        else {
-            return None;
-        };
-        let earlier = std::mem::replace(&mut self.shortcut, Shortcut::Possible);
-        let read = match (earlier, RecordRead::begin(log, segment, request)?) {
-            (Shortcut::Taken(earlier), read) if earlier.is_like(&read) => earlier,
-            (_, read) => Box::new(read),
-        };
-        let wanted = read.wanted();
-        self.shortcut = Shortcut::Taken(read);
-        Some(wanted)
-    }
-
-    /// Continues with the bytes that [`Job::plan_shortcut`] asked for. `None` if it asked for none.
-    fn take_shortcut(&mut self, log: &Log, segment: Offset, bytes: &BufSlice) -> Option<Step> {
-        let Shortcut::Taken(read) = std::mem::replace(&mut self.shortcut, Shortcut::Impossible) else {
-            return None;
-        };
-        let request = self.kind.request()?;
-        if !RecordRead::begin(log, segment, request).is_some_and(|now| now.is_like(&read)) {
-            return Some(Step::Advance);
-        }
-        Some(match read.advance(bytes) {
-            Progress::Continues(read) => {
-                self.shortcut = Shortcut::Taken(Box::new(read));
-                Step::Advance
-            }
-            Progress::Found(bytes) => Step::Finish(JobResult::Bytes(bytes)),
-            Progress::InLead(bytes) => Step::Finish(disk_bytes(log, request, &bytes)),
-            Progress::Failed => Step::Advance,
-        })
     }
 
     /// Locates a read without loading the segment's evicted index, if an excerpt of it is enough.
@@ -177,10 +130,7 @@ impl Job {
             {
                 next_for_offset(log, request.offset, self.wanted(request.max_bytes))
             }
-            JobKind::Bytes(request)
-            | JobKind::Record(request)
-            | JobKind::Ahead(request)
-            | JobKind::Cleaner(_, request) => {
+            JobKind::Bytes(request) | JobKind::Ahead(request) | JobKind::Cleaner(_, request) => {
                 next_for_bytes(log, request.into(), self.wanted(request.max_bytes))
             }
             JobKind::Batches(request) => match log.given_up_at(request.offset) {
@@ -344,7 +294,6 @@ impl Reads {
             reindexed: false,
             narrow: false,
             lead: Vec::new(),
-            shortcut: Shortcut::Possible,
             cache_key: None,
         };
         self.next += 1;
@@ -383,7 +332,7 @@ impl Reads {
             .map(|it| &it.tail)
             .filter(|tail| from >= tail.start())
         else {
-            let range = job.plan_shortcut(log, segment).unwrap_or(from..to);
+            let range = from..to;
             return self.read_outside_tail(id, log, segment, range, stats);
         };
         stats.memory_reads += 1;
@@ -440,10 +389,7 @@ impl Reads {
         stats: &mut StoreStats,
     ) -> Option<Step> {
         let job = self.jobs.get_mut(&id)?;
-        let request = job
-            .kind
-            .request()
-            .filter(|_| !matches!(job.kind, JobKind::Record(_)))?;
+        let request = job.kind.request()?;
         let in_segment = log.segment(segment)?;
         let range = match &in_segment.index {
             // Only a disk read gains from being larger than the request.
@@ -552,10 +498,7 @@ impl Reads {
         stats.read_bytes += bytes.len() as u64;
         let bytes = log.and_then(|log| log.segment(segment)?.complete_range(from, to, &bytes));
         match log.zip(bytes) {
-            Some((log, bytes)) => match job.take_shortcut(log, segment, &bytes) {
-                Some(step) => step,
-                None => self.bytes_arrived(id, log, segment, from, &bytes),
-            },
+            Some((log, bytes)) => self.bytes_arrived(id, log, segment, from, &bytes),
             // The segment changed meanwhile: start over.
             None => Step::Advance,
         }
@@ -598,7 +541,6 @@ impl Reads {
             .on_verified((job.log, segment, from), &bytes, self.ahead_bytes);
         let result = match &mut job.kind {
             JobKind::Bytes(request)
-            | JobKind::Record(request)
             | JobKind::Ahead(request)
             | JobKind::Batches(request)
             | JobKind::Cleaner(_, request) => disk_bytes(log, request, &bytes),

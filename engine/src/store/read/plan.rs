@@ -347,10 +347,9 @@ pub(super) fn truncation_point(
             log_end: log.log_end(),
         });
     };
-    let at = (pos.0 - from.0) as usize;
-    let (base, pos, batch) = match edge {
-        BatchBoundary::Before(_) => (header.base_offset, pos, Some(bytes.slice(at..at + header.size))),
-        BatchBoundary::After(_) => (header.next_offset(), pos.plus(header.size as u64), None),
+    let (base, pos) = match edge {
+        BatchBoundary::Before(_) => (header.base_offset, pos),
+        BatchBoundary::After(_) => (header.next_offset(), pos.plus(header.size as u64)),
     };
     let floor = pos.floor(B);
     let tail = in_tail(log, segment);
@@ -369,6 +368,5 @@ pub(super) fn truncation_point(
         segment,
         pos,
         prefix,
-        batch,
     })
 }

@@ -68,5 +68,5 @@ fn the_seventh_release_refuses_a_directory_that_has_been_converted() {
     engine.close().expect("it closes");
     let output = writer(Release::Seventh, &archive).output().expect("it runs");
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(error.contains("format version 4 is not 3"), "{error}");
+    assert!(error.contains("format version 6 is not 3"), "{error}");
 }
