@@ -28,7 +28,7 @@ struct Args {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "lone,threads,pipeline,logs,small,changes,large,neighbour,read,new"
+        default_value = "lone,threads,pipeline,logs,small,changes,tick,wide-tick,large,neighbour,read,new"
     )]
     workloads: Vec<Workload>,
     /// Also write every round's figures to this file.

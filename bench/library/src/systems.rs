@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Command, LogBatch, MessageExt, ReadableSize};
-use ringfence_engine::{Batch, Engine, LeaderEpoch, LogHandle, Offset};
+use ringfence_engine::{Batch, Engine, LeaderEpoch, LogHandle, Offset, WriteBatch};
 
 /// Logs besides log 0.
 pub const LOGS: usize = 1000;
@@ -21,17 +21,45 @@ pub enum Name {
     RaftEngine,
 }
 
+/// How much of its logs a workload trims at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trims {
+    None,
+    Gradual,
+    Whole,
+}
+
 impl Name {
-    /// With `is_trimmed`, the peer gets prefilled files to recycle, as its manual advises. Ringfence always has its defaults.
-    pub fn open(self, dir: &Path, logs: usize, is_trimmed: bool) -> Box<dyn System> {
+    /// With trims, the peer gets prefilled files to recycle, as its manual advises. Ringfence always has its defaults.
+    pub fn open(self, dir: &Path, logs: usize, trims: Trims) -> Box<dyn System> {
         match self {
             Name::Ringfence => Box::new(Ringfence::open(dir, logs)),
-            Name::RaftEngine => Box::new(RaftEngine::open(dir, logs, is_trimmed)),
+            Name::RaftEngine => Box::new(RaftEngine::open(dir, logs, trims)),
         }
     }
 }
 
+/// What a tick does to one Raft group.
+pub struct Step<'a> {
+    pub log: usize,
+    pub records: &'a [&'a [u8]],
+    pub value: &'a [u8],
+    /// Removes the records below this one, counted from 0.
+    pub trim: Option<u64>,
+}
+
 pub trait System: Sync {
+    /// Makes all steps durable together.
+    fn tick(&self, steps: &[Step<'_>]);
+    /// Lets the system free the space of trimmed records.
+    fn purge(&self) {}
+    /// Replaces the last `count` records of log 0, in one write.
+    fn replace(&self, count: u64, records: &[&[u8]]);
+    /// Creates a log with these records, and deletes it.
+    fn create_and_delete(&self, log: usize, records: &[&[u8]]);
+    fn last_index(&self, log: usize) -> u64;
+    /// Returns the size of the log's value.
+    fn value(&self, log: usize) -> usize;
     fn append(&self, log: usize, records: &[&[u8]]);
     /// Appends to log 0, while other threads do the same.
     fn append_shared(&self, record: &[u8]);
@@ -41,8 +69,8 @@ pub trait System: Sync {
     fn spread(&self, logs: &[usize], record: &[u8]);
     /// Removes the last `count` records of log 0, which are only a part of their batch.
     fn truncate(&self, count: u64, record: &[u8]);
-    /// Empties log 0, lets it continue at a later offset in a later term, and appends the record.
-    fn reset(&self, record: &[u8]);
+    /// Empties log 0, lets it continue at a later offset in a later term, and appends the records.
+    fn reset(&self, records: &[&[u8]]);
     /// Returns the bytes of the last `count` records of log 0.
     fn recent(&self, count: u64) -> usize;
     /// Removes all but the last record of log 0.
@@ -75,6 +103,43 @@ impl Ringfence {
 }
 
 impl System for Ringfence {
+    fn tick(&self, steps: &[Step<'_>]) {
+        let mut write = WriteBatch::new();
+        for step in steps {
+            let (log, batch) = (self.log(step.log), Batch::of_values(step.records.iter().copied()));
+            write.append(log, batch.unwrap()).set_value(log, step.value);
+            if let Some(start) = step.trim {
+                write.trim(log, Offset(start));
+            }
+        }
+        self.engine.write(write).wait().unwrap();
+    }
+
+    fn replace(&self, count: u64, records: &[&[u8]]) {
+        let (log, mut write) = (self.log(0), WriteBatch::new());
+        let end = self
+            .end
+            .fetch_add((records.len() as u64).wrapping_sub(count), Relaxed);
+        write.truncate(log, Offset(end - count));
+        write.append(log, Batch::of_values(records.iter().copied()).unwrap());
+        self.engine.write(write).wait().unwrap();
+    }
+
+    fn create_and_delete(&self, log: usize, records: &[&[u8]]) {
+        let log = self.engine.log(log as u32).wait().unwrap();
+        let batch = Batch::of_values(records.iter().copied()).unwrap();
+        log.append_batch(batch).wait().unwrap();
+        log.delete().wait().unwrap();
+    }
+
+    fn last_index(&self, log: usize) -> u64 {
+        self.log(log).status().wait().unwrap().end.0
+    }
+
+    fn value(&self, log: usize) -> usize {
+        self.log(log).value().wait().unwrap().unwrap().len()
+    }
+
     fn append(&self, log: usize, records: &[&[u8]]) {
         let batch = Batch::of_values(records.iter().copied()).unwrap();
         let base = self.log(log).append_batch(batch).wait().unwrap();
@@ -98,13 +163,13 @@ impl System for Ringfence {
         self.log(0).truncate(Offset(end)).wait().unwrap();
     }
 
-    fn reset(&self, record: &[u8]) {
+    fn reset(&self, records: &[&[u8]]) {
         let (log, start) = (self.log(0), self.end.load(Relaxed) + 10);
         let changes = [
             log.reset(Offset(start)),
             log.start_epoch(LeaderEpoch(start as u32)),
         ];
-        self.append(0, &[record]);
+        self.append(0, records);
         changes.into_iter().for_each(|it| it.wait().unwrap());
     }
 
@@ -190,15 +255,16 @@ struct RaftEngine {
 }
 
 impl RaftEngine {
-    fn open(dir: &Path, logs: usize, is_trimmed: bool) -> RaftEngine {
+    fn open(dir: &Path, logs: usize, trims: Trims) -> RaftEngine {
         let mut config = raft_engine::Config {
             dir: dir.to_str().unwrap().into(),
             batch_compression_threshold: ReadableSize(0),
             ..raft_engine::Config::default()
         };
-        if is_trimmed {
+        if trims != Trims::None {
             config.target_file_size = ReadableSize::mb(32);
-            config.purge_threshold = ReadableSize::mb(128);
+            // Beyond this, it rewrites the records that are left.
+            config.purge_threshold = ReadableSize::mb(if trims == Trims::Whole { 128 } else { 512 });
             config.prefill_for_recycle = true;
             config.prefill_limit = Some(ReadableSize::mb(192));
         }
@@ -231,9 +297,51 @@ impl RaftEngine {
     }
 }
 
+fn copies(records: &[&[u8]]) -> Vec<Vec<u8>> {
+    records.iter().map(|it| it.to_vec()).collect()
+}
+
+const VALUE_KEY: &[u8] = b"state";
+
 impl System for RaftEngine {
+    fn tick(&self, steps: &[Step<'_>]) {
+        let mut batch = LogBatch::default();
+        for step in steps {
+            self.add(&mut batch, step.log, copies(step.records));
+            (batch.put(step.log as u64, VALUE_KEY.to_vec(), step.value.to_vec())).unwrap();
+            if let Some(start) = step.trim {
+                batch.add_command(step.log as u64, Command::Compact { index: start + 1 });
+            }
+        }
+        self.engine.write(&mut batch, true).unwrap();
+    }
+
+    fn purge(&self) {
+        self.engine.purge_expired_files().unwrap();
+    }
+
+    fn replace(&self, count: u64, records: &[&[u8]]) {
+        self.next_index[0].fetch_sub(count, Relaxed);
+        self.append(0, records);
+    }
+
+    fn create_and_delete(&self, log: usize, records: &[&[u8]]) {
+        self.append(log, records);
+        let mut batch = LogBatch::default();
+        batch.add_command(log as u64, Command::Clean);
+        self.engine.write(&mut batch, true).unwrap();
+    }
+
+    fn last_index(&self, log: usize) -> u64 {
+        self.engine.last_index(log as u64).unwrap()
+    }
+
+    fn value(&self, log: usize) -> usize {
+        self.engine.get(log as u64, VALUE_KEY).unwrap().len()
+    }
+
     fn append(&self, log: usize, records: &[&[u8]]) {
-        self.write(log, records.iter().map(|it| it.to_vec()).collect());
+        self.write(log, copies(records));
     }
 
     fn append_shared(&self, record: &[u8]) {
@@ -268,11 +376,11 @@ impl System for RaftEngine {
         self.append(0, &[record]);
     }
 
-    fn reset(&self, record: &[u8]) {
+    fn reset(&self, records: &[&[u8]]) {
         let mut batch = LogBatch::default();
         batch.add_command(0, Command::Clean);
         self.next_index[0].fetch_add(10, Relaxed);
-        self.add(&mut batch, 0, vec![record.to_vec()]);
+        self.add(&mut batch, 0, copies(records));
         self.engine.write(&mut batch, true).unwrap();
     }
 

@@ -1,14 +1,15 @@
 //! The workloads. Each runs in a process of its own, which ends without closing its log.
 
 use std::fs::{self, File};
+use std::hint::black_box;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Advice, fadvise, syncfs};
+use rustix::fs::{Advice, fadvise, major, minor, syncfs};
 
-use crate::systems::{LOGS, Name, SMALL_LOGS, System};
+use crate::systems::{LOGS, Name, SMALL_LOGS, Step, System, Trims};
 
 const THREADS: usize = 64;
 const SMALL_BYTES: usize = 256;
@@ -22,6 +23,11 @@ const FILL_BATCH: usize = 128;
 /// The records that the small logs get in all, and how many of them are in flight.
 const SPREAD_RECORDS: usize = 250_000;
 const SPREAD_WINDOW: usize = 1000;
+/// A tick gives a tenth of the groups three entries each. Every eighth time, a group is trimmed to its last 32.
+const ENTRY_BYTES: usize = 700;
+const TICK_ENTRIES: u64 = 3;
+const TRIM_TURNS: u64 = 8;
+const KEPT_ENTRIES: u64 = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Workload {
@@ -32,6 +38,8 @@ pub enum Workload {
     Logs,
     Small,
     Changes,
+    Tick,
+    WideTick,
     Large,
     Neighbour,
     Fill,
@@ -55,6 +63,8 @@ impl Run<'_> {
             Workload::Logs => self.logs(self.warmed_up()),
             Workload::Small => self.small_logs(),
             Workload::Changes => self.changes(self.warmed_up()),
+            Workload::Tick => self.ticks(300),
+            Workload::WideTick => self.ticks(3_000),
             Workload::Neighbour => self.neighbour(self.warmed_up()),
             Workload::Large => self.large(self.warmed_up()),
             Workload::Fill => self.fill(),
@@ -62,12 +72,12 @@ impl Run<'_> {
         }
     }
 
-    fn open(&self, is_trimmed: bool) -> &'static dyn System {
-        Box::leak(self.name.open(self.dir, LOGS, is_trimmed))
+    fn open(&self, trims: Trims) -> &'static dyn System {
+        Box::leak(self.name.open(self.dir, LOGS, trims))
     }
 
     fn warmed_up(&self) -> &'static dyn System {
-        let system = self.open(true);
+        let system = self.open(Trims::Whole);
         syncfs(File::open(self.dir).unwrap()).unwrap();
         let record = noise(1 << 20);
         for _ in 0..WARM_UP_BYTES / TRIM_BYTES {
@@ -94,7 +104,7 @@ impl Run<'_> {
     }
 
     fn new_engine(&self) {
-        let ((), time) = timed(|| self.open(false).append(0, &[&noise(SMALL_BYTES)]));
+        let ((), time) = timed(|| self.open(Trims::None).append(0, &[&noise(SMALL_BYTES)]));
         report(
             "A new engine with one record: time (ms)",
             time.as_secs_f64() * 1e3,
@@ -103,7 +113,7 @@ impl Run<'_> {
     }
 
     fn small_logs(&self) {
-        let system: &dyn System = Box::leak(self.name.open(self.dir, SMALL_LOGS, false));
+        let system: &dyn System = Box::leak(self.name.open(self.dir, SMALL_LOGS, Trims::None));
         let (record, logs, cpu_before) = (noise(SMALL_BYTES), Vec::from_iter(1..=SMALL_LOGS), cpu_micros());
         logs.chunks(SPREAD_WINDOW)
             .for_each(|it| system.spread(it, &record));
@@ -134,11 +144,82 @@ impl Run<'_> {
             (0..2).for_each(|_| system.append(0, &[&record[..]; 10]));
             system.truncate(5, &record);
         });
-        self.report_cpu("A reset and an append: CPU (µs)", |_| system.reset(&record));
+        self.report_cpu("A reset and an append: CPU (µs)", |_| system.reset(&[&record]));
         system.append(0, &[&record[..]; 1000]);
         self.report_cpu("16 recent records of a batch of 1,000: CPU (µs)", |_| {
             assert_eq!(system.recent(16), 16 * SMALL_BYTES);
         });
+        self.changes_of_a_follower(system);
+    }
+
+    fn changes_of_a_follower(&self, system: &dyn System) {
+        let entry = noise(ENTRY_BYTES);
+        let entries = [&entry[..]; 100];
+        let purging = |turn: usize| (turn + 1).is_multiple_of(100).then(|| system.purge());
+        self.report_cpu("A reset and an append of 70 KB: CPU (µs)", |turn| {
+            system.reset(&entries);
+            purging(turn);
+        });
+        self.report_cpu("Replacing 30 of a log's 100 entries: CPU (µs)", |turn| {
+            system.replace(30, &entries[..30]);
+            purging(turn);
+        });
+        self.report_cpu(
+            "Creating, filling and deleting a log of 70 KB: CPU (µs)",
+            |turn| {
+                system.create_and_delete(1, &entries);
+                purging(turn);
+            },
+        );
+    }
+
+    fn ticks(&self, groups: usize) {
+        let system: &dyn System = Box::leak(self.name.open(self.dir, groups, Trims::Gradual));
+        let (entry, value, label) = (
+            noise(ENTRY_BYTES),
+            noise(24),
+            format!("A tick of {} of {groups} groups", groups / 10),
+        );
+        let (entries, mut ticks) = ([&entry[..]; TICK_ENTRIES as usize], 0);
+        let mut tick = || {
+            let turn = ticks as u64 / 10 + 1;
+            let step = |log: usize| Step {
+                log,
+                records: &entries,
+                value: &value,
+                trim: (turn * TICK_ENTRIES)
+                    .checked_sub(KEPT_ENTRIES)
+                    .filter(|_| (turn + log as u64 / 10).is_multiple_of(TRIM_TURNS)),
+            };
+            system.tick(&Vec::from_iter((ticks % 10..groups).step_by(10).map(step)));
+            ticks += 1;
+            if (ticks * groups).is_multiple_of(30_000) {
+                system.purge();
+            }
+        };
+        (0..WARM_UP_BYTES / (groups / 10 * entries.len() * ENTRY_BYTES)).for_each(|_| tick());
+        let (cpu, written) = (cpu_micros(), device_bytes(self.dir));
+        let count = self.repeat(|_| tick()).len() as f64;
+        report(&format!("{label}: CPU (µs)"), (cpu_micros() - cpu) / count);
+        report(
+            &format!("{label}: written (KB)"),
+            (device_bytes(self.dir) - written) / 1e3 / count,
+        );
+        report(&format!("{label}: disk (MB)"), disk_mb(self.dir));
+        report(&format!("{label}: memory (MB)"), resident_mb());
+        if groups == 3_000 {
+            let nanos = |call: &dyn Fn(usize)| {
+                timed(|| (0..1_000_000).for_each(|it| call(it % groups)))
+                    .1
+                    .as_secs_f64()
+                    * 1e3
+            };
+            report(
+                "The last index (ns)",
+                nanos(&|log| _ = black_box(system.last_index(log))),
+            );
+            report("A value (ns)", nanos(&|log| _ = black_box(system.value(log))));
+        }
     }
 
     fn neighbour(&self, system: &dyn System) {
@@ -220,14 +301,14 @@ impl Run<'_> {
     }
 
     fn fill(&self) {
-        let (system, bytes) = (self.open(false), noise(FILL_BATCH * FILL_RECORD_BYTES));
+        let (system, bytes) = (self.open(Trims::None), noise(FILL_BATCH * FILL_RECORD_BYTES));
         let batch = Vec::from_iter(bytes.chunks(FILL_RECORD_BYTES));
         (0..FILL_RECORDS / FILL_BATCH).for_each(|_| system.append(0, &batch));
     }
 
     fn read(&self) {
         evict(self.dir);
-        let (system, time) = timed(|| self.open(false));
+        let (system, time) = timed(|| self.open(Trims::None));
         report("Reopening 1 GB after a kill (ms)", time.as_secs_f64() * 1e3);
         evict(self.dir);
         let (bytes, time) = timed(|| system.replay());
@@ -309,6 +390,23 @@ fn bytes_from_disk() -> f64 {
     let text = fs::read_to_string("/proc/self/io").unwrap();
     let bytes = text.lines().find_map(|line| line.strip_prefix("read_bytes: "));
     bytes.unwrap().parse().unwrap()
+}
+
+/// All that was written to the device of `dir`. A process's own count would have whole folios of the page cache.
+fn device_bytes(dir: &Path) -> f64 {
+    let device = dir.metadata().unwrap().dev();
+    let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
+    let text = fs::read_to_string(&path)
+        .unwrap_or_else(|error| panic!("{dir:?} must be on a block device; {path}: {error}"));
+    text.split_whitespace().nth(6).unwrap().parse::<f64>().unwrap() * 512.0
+}
+
+fn resident_mb() -> f64 {
+    let text = fs::read_to_string("/proc/self/status").unwrap();
+    let kib = text
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
+    kib.unwrap().parse::<f64>().unwrap() * 1024e-6
 }
 
 fn cpu_micros() -> f64 {
