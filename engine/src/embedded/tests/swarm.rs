@@ -58,6 +58,12 @@ impl History {
     fn last(&self) -> &State {
         &self.states.last().unwrap().1
     }
+
+    /// The state since which the log exists.
+    fn creation(&self) -> usize {
+        let last_absent = self.states.iter().rposition(|(_, it)| !it.exists);
+        last_absent.map_or(0, |at| at + 1)
+    }
 }
 
 struct Run {
@@ -311,9 +317,14 @@ impl Run {
                 log.has_failed |= !is_open;
                 continue;
             }
-            log.states.push((number, state));
+            // Opening a log that exists is no change. It vouches for the log's creation, and not for the appends in flight.
+            let changes = !(is_open && log.last().exists);
+            if changes {
+                log.states.push((number, state));
+            }
             if answer.is_some() {
-                log.acknowledged = log.states.len() - 1;
+                let vouched = if changes { log.states.len() - 1 } else { log.creation() };
+                log.acknowledged = log.acknowledged.max(vouched);
             }
         }
     }
