@@ -317,8 +317,8 @@ impl Replay<'_, '_> {
     /// Collects the frames of one use of a file. Returns the file that its last frame names.
     fn scan(&mut self, file: FileNo, from: Address) -> Result<Option<FileNo>, RecoverError> {
         let (path, id, len) = (path_of(file), id_of(file), self.files.get(file).len);
+        // A torn tail may name a file that has stayed free, so only the replay can tell whether it is needed.
         if len == 0 {
-            self.refuse_loss(&format!("{path} is missing or empty"))?;
             return Ok(None);
         }
         self.disk.one(&path, io::open(file, false))?;
@@ -364,6 +364,7 @@ impl Replay<'_, '_> {
 
     fn collect_frames(&mut self) -> Result<(), RecoverError> {
         let (mut file, mut from) = (self.head.end.file, self.head.end.address);
+        self.require(file)?;
         loop {
             let named = self.scan(file, from)?.map(|it| (from.incarnation.next(), it));
             let probed = self
@@ -377,6 +378,13 @@ impl Replay<'_, '_> {
             };
             (file, from) = (next, Address { incarnation, pos: 0 });
         }
+    }
+
+    fn require(&mut self, file: FileNo) -> Result<(), RecoverError> {
+        if self.files.get(file).len > 0 {
+            return Ok(());
+        }
+        self.refuse_loss(&format!("{} is missing or empty", path_of(file)))
     }
 
     fn refuse_loss(&mut self, what: &str) -> Result<(), RecoverError> {
@@ -513,6 +521,7 @@ impl Replay<'_, '_> {
                     self.index.apply(log, edit, at, (Seq(0), Seq(0)), &mut self.files);
                 }
                 Entry::Next(next) => {
+                    self.require(next)?;
                     let incarnation = address.incarnation.next();
                     self.continue_at(next, Address { incarnation, pos: 0 });
                 }

@@ -288,3 +288,49 @@ fn a_missing_file_is_refused_until_the_program_gives_up_its_records() {
     );
     assert!(!node.wait(log.read_one(Offset(199))).is_empty());
 }
+
+/// A power cut can keep the frame that names the next file, and tear an earlier one. That file stays free, and may lose its space.
+#[test]
+fn a_free_file_is_not_missed_because_a_torn_tail_names_it() {
+    for seed in 0..60 {
+        let mut node = Node::new(seed, small());
+        let log = node.log(0);
+        (0..9).for_each(|_| _ = node.wait(log.append([1; 100_000])));
+        node.run_for(100);
+        (0..2).for_each(|_| drop(log.append([2; 100_000])));
+        (0..=seed % 3).for_each(|_| node.step());
+        let mut node = node.crash(Crash::Power, seed);
+        let log = node.log(0);
+        let last = node.wait(log.append([3; 100]));
+        node.close();
+        let current = node.place_of(&[3; 100]).0;
+        let unused = node.storage(|it| Vec::from_iter(it.writable_paths()));
+        let mut disk = node.disk.crash(Crash::Power, seed);
+        for path in unused
+            .iter()
+            .filter(|it| **it != current && !it.contains("checkpoint"))
+        {
+            disk.lose_file(path);
+        }
+        let mut node = Node::open(disk, small());
+        let status = node.log(0).status();
+        assert_eq!(node.wait(status).end, last.plus(1), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_loss_of_the_file_that_the_journal_has_just_moved_to_is_refused() {
+    let mut node = Node::new(1, small());
+    let log = node.log(0);
+    (0..10).for_each(|_| _ = node.wait(log.append([1; 100_000])));
+    node.wait(log.append([2; 100_000]));
+    let path = node.place_of(&[2; 100_000]).0;
+    assert_ne!(path, node.place_of(&[1; 100_000]).0);
+    let mut disk = node.disk.crash(Crash::Power, 1);
+    disk.lose_file(&path);
+    let (error, _) = *Node::try_open(disk, small()).err().unwrap();
+    assert!(
+        error.to_string().contains(&format!("{path} is missing")),
+        "{error}"
+    );
+}
