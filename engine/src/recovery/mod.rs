@@ -517,7 +517,7 @@ fn refuse_a_lost_journal(
     dir: &str,
     trouble: &str,
 ) -> Result<(), RecoverError> {
-    if files.list(".")?.iter().any(|it| it.name == names::HAS_JOURNAL) {
+    if cfg.owner == Owner::OldLibrary && files.list(".")?.iter().any(|it| it.name == names::HAS_JOURNAL) {
         return Err(RecoverError::Damaged {
             shard: cfg.shard.0,
             what: format!(
