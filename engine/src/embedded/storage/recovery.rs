@@ -286,12 +286,22 @@ impl Replay<'_, '_> {
         Ok(present)
     }
 
+    fn sync(&mut self, path: &str, files: &[FileNo]) {
+        if !Canary::TrustedCache.is_on() {
+            let syncs = files.iter().map(|it| DiskOp::Sync { file: id_of(*it) });
+            let failure = self.disk.all(path, syncs.collect()).err();
+            self.failure = self.failure.take().or(failure);
+        }
+    }
+
     fn probe(&mut self, may_be_old: bool) -> Result<(), RecoverError> {
         let may_be_reused = |(_, file): &(FileNo, &File)| file.len > 0 && (file.live == 0 || may_be_old);
         let candidates = Vec::from_iter(self.files.iter().filter(may_be_reused).map(|(number, _)| number));
         for files in candidates.chunks(PROBES) {
             let each = |op: fn(FileNo) -> DiskOp| files.iter().copied().map(op).collect();
             self.disk.all(DIRECTORY, each(|it| io::open(it, false)))?;
+            // A free file's length must be durable before a frame names it.
+            self.sync(DIRECTORY, files);
             let blocks = (self.disk).all(
                 DIRECTORY,
                 each(|it| DiskOp::Read {
@@ -322,12 +332,7 @@ impl Replay<'_, '_> {
             return Ok(None);
         }
         self.disk.one(&path, io::open(file, false))?;
-        if !Canary::TrustedCache.is_on() {
-            self.failure = self
-                .failure
-                .take()
-                .or(self.disk.one(&path, DiskOp::Sync { file: id }).err());
-        }
+        self.sync(&path, &[file]);
         let (mut at, mut next, mut wanted) = (from, None, READ_BYTES);
         while at.pos < len {
             let (start, pos) = (at.pos, at.pos.into());

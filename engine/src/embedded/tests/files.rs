@@ -334,3 +334,24 @@ fn the_loss_of_the_file_that_the_journal_has_just_moved_to_is_refused() {
         "{error}"
     );
 }
+
+/// A kill interrupts the allocation of the next file. A frame may name that file as soon as the engine is open again.
+fn keeps_lengths_in_a_power_cut(seed: u64) -> bool {
+    let mut node = Node::new(seed, small());
+    let log = node.log(0);
+    (0..6).for_each(|_| drop(log.append([1; 100_000])));
+    (0..seed % 12).for_each(|_| node.step());
+    let node = node.crash(Crash::Kill, seed);
+    let after = node.disk.clone().crash(Crash::Power, seed);
+    let paths = node.storage(|it| Vec::from_iter(it.writable_paths()));
+    paths
+        .iter()
+        .all(|path| node.disk.peek(path).map(|it| it.len()) == after.peek(path).map(|it| it.len()))
+}
+
+#[test]
+fn a_file_is_used_only_once_its_length_is_durable_and_with_the_canary_before() {
+    assert!((0..72).all(keeps_lengths_in_a_power_cut));
+    Canary::set(Some(Canary::TrustedCache));
+    assert!(!(0..72).all(keeps_lengths_in_a_power_cut));
+}
